@@ -1,4 +1,6 @@
 //! `kctl audit`: lists who changed what, and verifies the chain of records.
+//!
+//! Each record holds the hash of the one before it, so a changed or missing record breaks the chain.
 
 use std::path::Path;
 
@@ -27,6 +29,12 @@ struct VerifyOutput {
     head: String,
 }
 
+/// Where the control plane says that the chain ends. This reveals records that were cut off.
+struct ChainEnd {
+    count: u64,
+    head: String,
+}
+
 /// Verifying a file needs no control plane, and so does not call `ctx`.
 pub async fn run(
     printer: &Printer,
@@ -34,100 +42,118 @@ pub async fn run(
     args: AuditArgs,
 ) -> Outcome {
     if let Some(AuditCommand::Verify { file: Some(file) }) = &args.command {
-        return prove(printer, read(file)?, None);
+        return verify_and_print(printer, read_records(file)?, None);
     }
 
     let client = ctx()?.client;
     if let Some(AuditCommand::Verify { .. }) = args.command {
-        let answer = client
+        let response = client
             .unary(ClusterApi::audit, AuditRequest::default())
             .await?;
-        return prove(printer, answer.records, Some((answer.count, answer.head)));
+        let end = ChainEnd {
+            count: response.count,
+            head: response.head,
+        };
+        return verify_and_print(printer, response.records, Some(end));
     }
+
     let since_ms = args.since.map_or(0, millis);
-    let asked = AuditRequest {
+    let request = AuditRequest {
         plugin: args.plugin,
         operation: args.operation,
         since_ms,
     };
-    let records = client.unary(ClusterApi::audit, asked).await?.records;
+    let records = client.unary(ClusterApi::audit, request).await?.records;
     printer.many(
         &records,
-        |r| format!("record/{}", r.seq),
+        |record| format!("record/{}", record.seq),
         |wide| table(&records, wide),
     )
 }
 
-fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {
-    let bad = |why: String| {
+/// Reads the output of `kctl audit -o json` (one array) or `-o jsonl` (a record on each line).
+fn read_records(path: &Path) -> Outcome<Vec<AuditRecord>> {
+    let read_error = |why: String| {
         Fault::new(Code::AUDIT_UNREADABLE, format!("{}: {why}", path.display()))
             .hint("name a file that kctl audit -o jsonl wrote")
     };
-    let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
+    let text = std::fs::read_to_string(path).map_err(|e| read_error(e.to_string()))?;
     if text.trim_start().starts_with('[') {
-        return Ok(serde_json::from_str(&text).map_err(|e| bad(e.to_string()))?);
+        return Ok(serde_json::from_str(&text).map_err(|e| read_error(e.to_string()))?);
     }
     let lines = text.lines().filter(|l| !l.trim().is_empty());
     let records = lines.map(serde_json::from_str).collect::<Result<_, _>>();
-    Ok(records.map_err(|e: serde_json::Error| bad(e.to_string()))?)
+    Ok(records.map_err(|e: serde_json::Error| read_error(e.to_string()))?)
 }
 
-/// Verifies `records`. `newest` is the number of records that the control plane has, and the hash of the last.
-fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, String)>) -> Outcome {
+fn verify_and_print(
+    printer: &Printer,
+    records: Vec<AuditRecord>,
+    expected_end: Option<ChainEnd>,
+) -> Outcome {
     let records = records
         .into_iter()
         .map(Record::try_from)
         .collect::<Result<Vec<_>, _>>()?;
-    let broken = |why: String| {
+    let chain_error = |why: String| {
         Fault::new(Code::AUDIT_BROKEN, why)
             .hint("compare with an archive or another member: kctl audit verify --file FILE")
     };
-    let head = verify(&records).map_err(|e| broken(e.to_string()))?;
-    let first = records.first().map_or(0, |r| r.seq);
-    let last = records.last().map_or(0, |r| r.seq);
+    let head = verify(&records).map_err(|e| chain_error(e.to_string()))?;
+    let first = records.first().map_or(0, |record| record.seq);
+    let last = records.last().map_or(0, |record| record.seq);
     let head = head.map(|h| h.to_string()).unwrap_or_default();
-    if let Some((count, newest)) = newest
-        && (count != last || (count > 0 && newest != head))
+    if let Some(ChainEnd {
+        count,
+        head: expected_head,
+    }) = expected_end
+        && (count != last || (count > 0 && expected_head != head))
     {
-        return Err(broken(format!(
+        return Err(chain_error(format!(
             "record {last} is not the control plane's newest record, {count}"
         ))
         .into());
     }
-    let holds = VerifyOutput {
+
+    let output = VerifyOutput {
         records: records.len(),
         first,
         last,
         head,
     };
-    printer.one(&holds, &format!("record/{last}"), || {
-        let records = plural::count(holds.records, "record");
+    printer.one(&output, &format!("record/{last}"), || {
+        let records = plural::count(output.records, "record");
         format!(
             "✔ {records} verified, {first} to {last}\n  head {}\n",
-            holds.head
+            output.head
         )
     })
 }
 
 fn table(records: &[AuditRecord], wide: bool) -> Table {
-    let row = |r: &AuditRecord| {
-        let on = [&r.plugin, &r.node, &r.operation, &r.member];
-        let on: Vec<_> = on
+    let row = |record: &AuditRecord| {
+        let subjects = [
+            &record.plugin,
+            &record.node,
+            &record.operation,
+            &record.member,
+        ];
+        let subjects: Vec<_> = subjects
             .into_iter()
             .filter(|s| !s.is_empty())
             .map(String::as_str)
             .collect();
         vec![
-            r.seq.to_string(),
-            format_time(r.created_at.as_ref()),
-            r.who.clone(),
-            r.verb.clone(),
-            on.join(" "),
-            r.reason.clone(),
-            r.detail.clone(),
-            r.request_id.clone(),
-            r.index.to_string(),
-            r.hash.clone(),
+            record.seq.to_string(),
+            format_time(record.created_at.as_ref()),
+            record.who.clone(),
+            record.verb.clone(),
+            subjects.join(" "),
+            record.reason.clone(),
+            record.detail.clone(),
+            record.request_id.clone(),
+            record.index.to_string(),
+            record.hash.clone(),
         ]
     };
     build_wide_table(

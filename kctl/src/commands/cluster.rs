@@ -1,13 +1,15 @@
 //! `kctl cluster`: members, leadership and backups.
 
 mod backup;
-pub mod init;
+mod ca;
+mod encrypt;
+mod init;
 mod members;
 pub mod status;
 
 use kctl_shared::certificate::JoinRole;
 
-use super::auth;
+use super::auth::token;
 use crate::cli::{ClusterCommand, Global, JoinTokenCommand};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -31,14 +33,14 @@ pub async fn run(
             members::remove(&ctx()?, id, change, yes).await
         }
         ClusterCommand::Token(JoinTokenCommand::Create(args)) => {
-            auth::join_token(&ctx()?, JoinRole::Member, args).await
+            token::create_join_token(&ctx()?, JoinRole::Member, args).await
         }
-        ClusterCommand::Ca(command) => auth::ca(&ctx()?, command).await,
+        ClusterCommand::Ca(command) => ca::run(&ctx()?, command).await,
         ClusterCommand::Encrypt {
             force,
             reason,
             timeout,
-        } => auth::encrypt(global, &ctx()?, reason.text, force, timeout).await,
+        } => encrypt::run(global, &ctx()?, reason.text, force, timeout).await,
         ClusterCommand::TransferLeader { id } => members::transfer(&ctx()?, id).await,
         ClusterCommand::Backup { file, force } => backup::write(&ctx()?, &file, force).await,
     }

@@ -13,7 +13,7 @@ use crate::fail::Outcome;
 use crate::output::write;
 
 /// The script sets it to the name of its shell.
-const VARIABLE: &str = "KCTL_COMPLETE";
+const SHELL_VARIABLE: &str = "KCTL_COMPLETE";
 
 /// Packages also install this name, for people whose `kctl` is an alias of `kubectl`.
 const OTHER_NAME: &str = "kong-kctl";
@@ -28,8 +28,8 @@ fn zsh_autoload(program: &str) -> String {
 }
 
 pub fn run(shell: Shell) -> Outcome {
-    let called = std::env::args_os().next().unwrap_or_default();
-    let program = if Path::new(&called).ends_with(OTHER_NAME) {
+    let program_path = std::env::args_os().next().unwrap_or_default();
+    let program = if Path::new(&program_path).ends_with(OTHER_NAME) {
         OTHER_NAME
     } else {
         "kctl"
@@ -45,7 +45,7 @@ pub fn run(shell: Shell) -> Outcome {
 
     let mut script = Vec::new();
     // The script finds kctl in PATH, because packages are built in another directory than they are installed in.
-    completer.write_registration(VARIABLE, program, program, program, &mut script)?;
+    completer.write_registration(SHELL_VARIABLE, program, program, program, &mut script)?;
     script.extend(ending.as_bytes());
     write(&script)
 }
@@ -54,10 +54,10 @@ pub fn run(shell: Shell) -> Outcome {
 pub fn answer(args: &[OsString]) -> Option<ExitCode> {
     let directory = std::env::current_dir().ok();
     match CompleteEnv::with_factory(Cli::command)
-        .var(VARIABLE)
+        .var(SHELL_VARIABLE)
         .try_complete(args, directory.as_deref())
     {
-        Ok(asked) => asked.then_some(ExitCode::SUCCESS),
+        Ok(has_completed) => has_completed.then_some(ExitCode::SUCCESS),
         // A message would land in the middle of the user's line.
         Err(_) => Some(ExitCode::FAILURE),
     }

@@ -19,7 +19,7 @@ use crate::fail::{CliError, Outcome};
 use crate::output::{Printer, prefix_lines, warn};
 
 /// How many lines `diff` looks ahead for the next line that both texts have.
-const AHEAD: usize = 200;
+const DIFF_LOOKAHEAD: usize = 200;
 
 #[derive(Serialize)]
 struct ConfListOutput {
@@ -46,78 +46,77 @@ struct ConfEditOutput {
 pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
     match command {
         ConfCommand::Get { file } => get(printer, file),
-        ConfCommand::Add(args) => edit(
-            printer,
-            args,
-            ConfChange {
-                add: names::checked("add", args)?,
+        ConfCommand::Add(args) => {
+            let change = ConfChange {
+                add: names::validate("add", args)?,
                 ..ConfChange::default()
-            },
-        ),
+            };
+            edit(printer, args, change)
+        }
         ConfCommand::Remove(args) => {
-            let remove = names::checked("remove", args)?;
-            edit(
-                printer,
-                args,
-                ConfChange {
-                    remove,
-                    ..ConfChange::default()
-                },
-            )
+            let change = ConfChange {
+                remove: names::validate("remove", args)?,
+                ..ConfChange::default()
+            };
+            edit(printer, args, change)
         }
     }
 }
 
 fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
-    let grammar = grammar(args)?;
+    let grammar = choose_grammar(args)?;
     let file = read(args, grammar, "get")?;
-    let plugins = file.conf.plugins().map_err(|e| fault(e, &args.conf))?;
-    let warnings = ignored_lines::warnings(&file.conf, key(grammar));
-    let listed = ConfListOutput {
+    let plugins = file.conf.plugins().map_err(|e| conf_error(e, &args.conf))?;
+    let warnings = ignored_lines::collect_warnings(&file.conf, plugins_key(grammar));
+    let output = ConfListOutput {
         conf: args.conf.display().to_string(),
-        key: key(grammar),
+        key: plugins_key(grammar),
         plugins,
         warnings,
     };
-    warn(&listed.warnings);
-    let names = listed.plugins.join("\n");
-    printer.one(&listed, &names, || prefix_lines("", &listed.plugins))
+    warn(&output.warnings);
+    let names = output.plugins.join("\n");
+    printer.one(&output, &names, || prefix_lines("", &output.plugins))
 }
 
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let args = &edit.file;
     let dry_run = edit.dry_run;
-    let grammar = grammar(args)?;
-    let failed = |e: Failure| fault(e, &args.conf);
+    let grammar = choose_grammar(args)?;
+    let to_error = |e: Failure| conf_error(e, &args.conf);
     let verb = if change.remove.is_empty() {
         "add"
     } else {
         "remove"
     };
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
-    ignored_lines::refuse(args, &file.conf, key(grammar))?;
-    names::refuse_bundled(args, &file.conf, &change.remove)?;
+    ignored_lines::ensure_list_is_read(args, &file.conf, plugins_key(grammar))?;
+    names::ensure_not_only_bundled(args, &file.conf, &change.remove)?;
 
-    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
+    let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
     let change = ConfChange {
-        link_dir: file.conf.link_dir(&ours),
+        link_dir: file.conf.link_dir(&managed_path),
         ..change
     };
-    let text = file.conf.edit(&change, &ours).map_err(failed)?;
+    let text = file.conf.edit(&change, &managed_path).map_err(to_error)?;
     let changed = text != file.text;
     if changed && !dry_run {
-        file.replace(&text).map_err(failed)?;
+        file.replace(&text).map_err(to_error)?;
     }
 
-    let after = NodeConf::parse(&text, grammar).map_err(failed)?;
-    let mut warnings = ignored_lines::warnings(&after, key(grammar));
-    warnings.extend(ignored_lines::rendered(&args.conf));
-    warnings.extend(names::still_loaded(args, &after, &change.remove));
-    let edited = ConfEditOutput {
+    let new_conf = NodeConf::parse(&text, grammar).map_err(to_error)?;
+    let mut warnings = ignored_lines::collect_warnings(&new_conf, plugins_key(grammar));
+    warnings.extend(ignored_lines::generated_file_warning(&args.conf));
+    warnings.extend(names::still_loaded_warnings(
+        args,
+        &new_conf,
+        &change.remove,
+    ));
+    let output = ConfEditOutput {
         conf: args.conf.display().to_string(),
-        key: key(grammar),
-        plugins: after.plugins().map_err(failed)?,
+        key: plugins_key(grammar),
+        plugins: new_conf.plugins().map_err(to_error)?,
         changed,
         written: changed && !dry_run,
         diff: diff(
@@ -127,9 +126,9 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         warnings,
     };
 
-    warn(&edited.warnings);
-    printer.one(&edited, &edited.conf, || {
-        let what = match (edited.changed, edited.written) {
+    warn(&output.warnings);
+    printer.one(&output, &output.conf, || {
+        let what = match (output.changed, output.written) {
             (false, _) => "needs no change",
             (true, true) => {
                 "was edited; Kong loads it with the next `kong prepare` and `kong reload`"
@@ -138,13 +137,14 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         };
         format!(
             "{}✔ {} {what}\n",
-            prefix_lines("", &edited.diff),
-            edited.conf
+            prefix_lines("", &output.diff),
+            output.conf
         )
     })
 }
 
-fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
+/// Chooses the file's syntax, which depends on the version of Kong.
+fn choose_grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     if let Some(version) = &args.kong {
         return Dialect::grammar_of(version).map_err(|failure| {
             CliError::usage(
@@ -154,11 +154,11 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
             )
         });
     }
-    let yaml = args
+    let is_yaml = args
         .conf
         .extension()
         .is_some_and(|end| end == "yml" || end == "yaml");
-    if yaml {
+    if is_yaml {
         return Err(CliError::usage(
             Code::KONG_VERSION_NEEDED,
             "Kong before 0.9 reads kong.yml differently in each version",
@@ -168,30 +168,31 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     Ok(Grammar::default())
 }
 
-fn key(grammar: Grammar) -> &'static str {
+/// The name of the setting that lists the plugins.
+fn plugins_key(grammar: Grammar) -> &'static str {
     match grammar {
         Grammar::Conf(style) => style.lists.key(),
         Grammar::Yml(key) => YmlKey::as_str(key),
     }
 }
 
-/// Reads the file. Fails if Kong takes no settings from it. `what` is the subcommand, for the hint.
-fn read(args: &ConfFileArgs, grammar: Grammar, what: &str) -> Outcome<ConfFile> {
-    let file = ConfFile::read(&args.conf, grammar).map_err(|e| fault(e, &args.conf))?;
-    let Some(other) = file.is_other() else {
+/// Reads the file. Fails if Kong takes no settings from it. `subcommand` is the subcommand, for the hint.
+fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> Outcome<ConfFile> {
+    let file = ConfFile::read(&args.conf, grammar).map_err(|e| conf_error(e, &args.conf))?;
+    let Some(other_format) = file.is_other() else {
         return Ok(file);
     };
-    let error = other.error(&args.conf);
+    let error = other_format.error(&args.conf);
     let conf = args.conf.display();
-    let hint = match other {
+    let hint = match other_format {
         NoKongConf::Utf16(encoding) => format!("iconv -f {encoding} -t UTF-8 {conf} > {conf}.utf8"),
-        NoKongConf::Nginx => format!("kctl conf {what} --conf /etc/kong/kong.conf"),
+        NoKongConf::Nginx => format!("kctl conf {subcommand} --conf /etc/kong/kong.conf"),
     };
     Err(Fault::new(error.code, error.message).hint(hint).into())
 }
 
 /// `--conf FILE`, and `--kong` if it was given, for the commands in hints.
-fn flags(args: &ConfFileArgs) -> String {
+fn format_file_options(args: &ConfFileArgs) -> String {
     let version = args
         .kong
         .as_ref()
@@ -200,7 +201,7 @@ fn flags(args: &ConfFileArgs) -> String {
     format!("--conf {}{version}", args.conf.display())
 }
 
-fn fault(error: Failure, conf: &Path) -> CliError {
+fn conf_error(error: Failure, conf: &Path) -> CliError {
     let conf = conf.display();
     let hint = if error.code.is_about(Topic::ConfFile) {
         format!("ls -l {conf}")
@@ -210,29 +211,44 @@ fn fault(error: Failure, conf: &Path) -> CliError {
     CliError::Fault(Fault::new(error.code, error.message).hint(hint))
 }
 
-/// `12 - old`, `12 + new`: the lines that differ, with their numbers.
+/// Lists the lines that differ, with their numbers: `12 - old`, `12 + new`.
 fn diff(old: &str, new: &str) -> Vec<String> {
-    let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
-    let mut i = 0;
-    let mut j = 0;
+    let old: Vec<&str> = old.lines().collect();
+    let new: Vec<&str> = new.lines().collect();
+    let mut old_index = 0;
+    let mut new_index = 0;
     let mut lines = Vec::new();
-    while i < old.len() || j < new.len() {
-        if i < old.len() && old.get(i) == new.get(j) {
-            (i, j) = (i + 1, j + 1);
+    while old_index < old.len() || new_index < new.len() {
+        if old.get(old_index) == new.get(new_index) {
+            old_index += 1;
+            new_index += 1;
             continue;
         }
-        let same =
-            |(a, b): &(usize, usize)| old.get(i + a).is_some() && old.get(i + a) == new.get(j + b);
-        let steps = (1..AHEAD).flat_map(|sum| (0..=sum).map(move |a| (a, sum - a)));
-        let (removed, added) = steps
-            .into_iter()
-            .find(same)
-            .unwrap_or((old.len() - i, new.len() - j));
-        lines.extend((i..i + removed).map(|n| format!("{:>5} - {}", n + 1, old[n])));
-        lines.extend((j..j + added).map(|n| format!("{:>5} + {}", n + 1, new[n])));
-        (i, j) = (i + removed, j + added);
+
+        let (removed, added) = find_next_common_line(&old[old_index..], &new[new_index..]);
+        for _ in 0..removed {
+            lines.push(format!("{:>5} - {}", old_index + 1, old[old_index]));
+            old_index += 1;
+        }
+        for _ in 0..added {
+            lines.push(format!("{:>5} + {}", new_index + 1, new[new_index]));
+            new_index += 1;
+        }
     }
     lines
+}
+
+/// Returns the indexes in `old` and `new` of the nearest line that both have, else their ends.
+fn find_next_common_line(old: &[&str], new: &[&str]) -> (usize, usize) {
+    for distance in 1..DIFF_LOOKAHEAD {
+        for removed in 0..=distance {
+            let added = distance - removed;
+            if removed < old.len() && old.get(removed) == new.get(added) {
+                return (removed, added);
+            }
+        }
+    }
+    (old.len(), new.len())
 }
 
 #[cfg(test)]
@@ -241,16 +257,19 @@ mod tests {
 
     #[test]
     fn only_lines_that_differ_are_shown() {
-        let shown = |old, new| {
+        let trimmed_diff = |old, new| {
             diff(old, new)
                 .iter()
                 .map(|l| l.trim().to_owned())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(shown("a\nb\nc\n", "a\nx\nc\n"), ["2 - b", "2 + x"]);
-        assert_eq!(shown("a\nc\n", "a\nb\nc\n"), ["2 + b"]);
-        assert_eq!(shown("a\nb\n", "a\n"), ["2 - b"]);
-        assert_eq!(shown("a\n\nb\n\n", "a\n\nb,x\n\n"), ["3 - b", "3 + b,x"]);
-        assert!(shown("a\n", "a\n").is_empty());
+        assert_eq!(trimmed_diff("a\nb\nc\n", "a\nx\nc\n"), ["2 - b", "2 + x"]);
+        assert_eq!(trimmed_diff("a\nc\n", "a\nb\nc\n"), ["2 + b"]);
+        assert_eq!(trimmed_diff("a\nb\n", "a\n"), ["2 - b"]);
+        assert_eq!(
+            trimmed_diff("a\n\nb\n\n", "a\n\nb,x\n\n"),
+            ["3 - b", "3 + b,x"]
+        );
+        assert!(trimmed_diff("a\n", "a\n").is_empty());
     }
 }

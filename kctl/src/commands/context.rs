@@ -1,5 +1,7 @@
 //! `kctl context …`: the control planes in the configuration file.
 
+use std::path::PathBuf;
+
 use kctl_net::endpoint;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -14,61 +16,66 @@ use crate::output::{Printer, build_table};
 pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
     match command {
         ContextCommand::List => list(printer),
-        ContextCommand::Use { name } => {
-            if !context::file()?.contexts.contains_key(&name) {
-                return Err(Fault::new(
-                    Code::CONTEXT_NOT_FOUND,
-                    format!("there is no context {name:?}"),
-                )
-                .hint("kctl context list")
-                .into());
-            }
-            context::edit(|document| document["current"] = value(&name))?;
-            eprintln!("✔ {name} is the current context");
-            Ok(())
-        }
+        ContextCommand::Use { name } => make_current(&name),
         ContextCommand::Set {
             name,
             endpoints,
             ca_file,
-        } => {
-            let known = context::file()?.contexts.remove(&name).unwrap_or_default();
-            for url in &endpoints {
-                endpoint::check_dial(url, known.insecure)?;
-            }
-            let ca = ca_file
-                .map(std::fs::read_to_string)
-                .transpose()?
-                .or(known.ca);
-            let path = context::store(
-                &name,
-                &Context {
-                    endpoints,
-                    ca,
-                    ..known
-                },
-            )?;
-            eprintln!("✔ {name} is the current context, in {}", path.display());
-            Ok(())
-        }
+        } => set(&name, endpoints, ca_file),
     }
+}
+
+fn make_current(name: &str) -> Outcome {
+    if !context::file()?.contexts.contains_key(name) {
+        let message = format!("there is no context {name:?}");
+        return Err(Fault::new(Code::CONTEXT_NOT_FOUND, message)
+            .hint("kctl context list")
+            .into());
+    }
+    context::edit(|document| document["current"] = value(name))?;
+    eprintln!("✔ {name} is the current context");
+    Ok(())
+}
+
+/// Creates or updates a context, and makes it the current one. An existing one keeps its token.
+fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome {
+    let mut context = context::file()?.contexts.remove(name).unwrap_or_default();
+    for url in &endpoints {
+        endpoint::check_dial(url, context.insecure)?;
+    }
+    context.endpoints = endpoints;
+    if let Some(ca_file) = ca_file {
+        context.ca = Some(std::fs::read_to_string(ca_file)?);
+    }
+
+    let path = context::store(name, &context)?;
+    eprintln!("✔ {name} is the current context, in {}", path.display());
+    Ok(())
 }
 
 fn list(printer: &Printer) -> Outcome {
     let file = context::file()?;
     let current = file.current.unwrap_or_default();
-    let rows: Vec<_> = file.contexts
+    let rows: Vec<_> = file
+        .contexts
         .iter()
-        .map(|(name, c)| json!({"name": name, "current": *name == current, "endpoints": c.endpoints, "logged_in": c.token.is_some()}))
+        .map(|(name, context)| {
+            json!({
+                "name": name,
+                "current": *name == current,
+                "endpoints": context.endpoints,
+                "logged_in": context.token.is_some(),
+            })
+        })
         .collect();
-    let row = |(name, c): (&String, &Context)| {
+    let row = |(name, context): (&String, &Context)| {
         let mark = if *name == current { "✔" } else { "" };
-        let login = if c.token.is_some() { "yes" } else { "no" };
+        let login = if context.token.is_some() { "yes" } else { "no" };
         vec![
             mark.into(),
             name.clone(),
             login.into(),
-            c.endpoints.join(", "),
+            context.endpoints.join(", "),
         ]
     };
     let table = build_table(

@@ -13,7 +13,7 @@ use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 
 /// Fails with the worst severity that was found.
-fn verdict(findings: &[Finding]) -> Outcome {
+fn fail_on_findings(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
         Some(worst) => Err(CliError::ProblemsFound {
@@ -22,7 +22,7 @@ fn verdict(findings: &[Finding]) -> Outcome {
     }
 }
 
-fn status(findings: &[Finding]) -> &'static str {
+fn overall_status(findings: &[Finding]) -> &'static str {
     match findings.iter().map(|f| f.severity).min() {
         None => "ok",
         Some(Severity::Error) => "errors",
@@ -31,14 +31,14 @@ fn status(findings: &[Finding]) -> &'static str {
 }
 
 /// Asks before each repair that removes something or may not be what the user meant. Returns the repairs to make.
-fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
-    let asking: Vec<&Finding> = findings.iter().filter(|f| f.asks).collect();
-    if yes || asking.is_empty() {
+fn confirm_repairs(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
+    let need_confirmation: Vec<&Finding> = findings.iter().filter(|f| f.asks).collect();
+    if yes || need_confirmation.is_empty() {
         return Ok(findings);
     }
 
     if !io::stdin().is_terminal() {
-        let codes = asking
+        let codes = need_confirmation
             .iter()
             .map(|f| f.code.as_str())
             .collect::<Vec<_>>()
@@ -53,15 +53,15 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
         ));
     }
 
-    let mut kept = Vec::new();
+    let mut confirmed = Vec::new();
     for finding in findings {
         let prompt = format!(
             "{}: {}\n  {}\n  apply this fix? [y/N] ",
             finding.code, finding.message, finding.fix
         );
         if !finding.asks || matches!(confirmation::ask(&prompt)?.as_str(), "y" | "Y" | "yes") {
-            kept.push(finding);
+            confirmed.push(finding);
         }
     }
-    Ok(kept)
+    Ok(confirmed)
 }

@@ -1,4 +1,4 @@
-//! `kctl explain [CODE]`.
+//! `kctl explain [CODE]`: says what a code means and what to do, or lists all codes.
 
 use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
@@ -6,12 +6,19 @@ use kctl_shared::fault::Fault;
 use crate::fail::Outcome;
 use crate::output::{Printer, Table, build_wide_table};
 
+/// How much of an unknown code the error repeats.
+const MAX_ECHOED_CHARS: usize = 80;
+
 pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     let Some(code) = code else {
-        let all: Vec<&Entry> = codes::all().collect();
-        return printer.many(&all, |e| e.code.to_string(), |wide| table(&all, wide));
+        let entries: Vec<&Entry> = codes::all().collect();
+        return printer.many(
+            &entries,
+            |entry| entry.code.to_string(),
+            |wide| table(&entries, wide),
+        );
     };
-    let entry = codes::find(code).ok_or_else(|| unknown(code))?;
+    let entry = codes::find(code).ok_or_else(|| unknown_code_error(code))?;
     printer.one(&entry, entry.code.as_str(), || {
         format!(
             "{}\n\n{}\n\nwhy    {}\nto do  {}\n",
@@ -20,18 +27,29 @@ pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     })
 }
 
-fn unknown(code: &str) -> Fault {
-    let near = codes::near(code);
-    let hint = if near.is_empty() {
+fn unknown_code_error(code: &str) -> Fault {
+    let similar_codes = codes::near(code);
+    let hint = if similar_codes.is_empty() {
         "kctl explain lists all codes".to_owned()
     } else {
-        format!("did you mean {}?", near.join(", "))
+        format!("did you mean {}?", similar_codes.join(", "))
     };
-    let shown: String = code.chars().take(80).collect();
+    let shown: String = code.chars().take(MAX_ECHOED_CHARS).collect();
     Fault::new(Code::CODE_UNKNOWN, format!("there is no code {shown:?}")).hint(hint)
 }
 
-fn table(all: &[&Entry], wide: bool) -> Table {
-    let row = |e: &&Entry| vec![e.code.to_string(), e.means.to_owned(), e.todo.to_owned()];
-    build_wide_table(&["CODE", "MEANS"], &["TO DO"], wide, all.iter().map(row))
+fn table(entries: &[&Entry], wide: bool) -> Table {
+    let row = |entry: &&Entry| {
+        vec![
+            entry.code.to_string(),
+            entry.means.to_owned(),
+            entry.todo.to_owned(),
+        ]
+    };
+    build_wide_table(
+        &["CODE", "MEANS"],
+        &["TO DO"],
+        wide,
+        entries.iter().map(row),
+    )
 }

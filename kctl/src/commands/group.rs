@@ -1,4 +1,5 @@
-//! `kctl group …`: maintenance windows and holds.
+//! `kctl group …`: lists groups, holds them, and changes settings such as maintenance windows.
+//! A group is the set of nodes that share one Kong configuration store.
 
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
@@ -28,9 +29,8 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
                 windows: args.windows,
                 no_windows: args.no_windows,
                 expected_nodes: args.expect_nodes,
-                shares_database: (args.shared_database || args.no_shared_database)
-                    .then_some(args.shared_database),
-                own_config: (args.own_config || args.no_own_config).then_some(args.own_config),
+                shares_database: read_flag_pair(args.shared_database, args.no_shared_database),
+                own_config: read_flag_pair(args.own_config, args.no_own_config),
                 config_drift: word(args.config_drift),
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
@@ -44,15 +44,20 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     }
 }
 
+/// Reads `--x` and `--no-x`. With neither, the setting stays unchanged.
+fn read_flag_pair(on: bool, off: bool) -> Option<bool> {
+    if on || off { Some(on) } else { None }
+}
+
 async fn list(ctx: &CommandContext) -> Outcome {
-    let answer = ctx
+    let response = ctx
         .client
         .unary(GroupApi::list, ListGroupsRequest::default())
         .await?;
     ctx.printer.many(
-        &answer.groups,
-        |g| format!("group/{}", g.name),
-        |_| table(&answer.groups),
+        &response.groups,
+        |group| format!("group/{}", group.name),
+        |_| table(&response.groups),
     )
 }
 
@@ -68,36 +73,36 @@ async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
 }
 
 fn table(groups: &[GroupView]) -> Table {
-    let row = |g: &GroupView| {
-        let changes = match (&g.hold, g.open, &g.opens_at) {
+    let row = |group: &GroupView| {
+        let changes = match (&group.hold, group.open, &group.opens_at) {
             (Some(hold), ..) if hold.reason.is_empty() => "⏸ held".into(),
             (Some(hold), ..) => format!("⏸ held: {}", hold.reason),
             (None, true, _) => "✔ now".into(),
             (None, false, opens) => format!("◷ from {}", format_time(opens.as_ref())),
         };
-        let windows = if g.windows.is_empty() {
+        let windows = if group.windows.is_empty() {
             "always".into()
         } else {
-            g.windows.join("; ")
+            group.windows.join("; ")
         };
-        let nodes = match g.expected_nodes {
-            0 => g.nodes.to_string(),
-            expected if expected == g.nodes => format!("{expected} as expected"),
-            expected => format!("✖ {} of {expected}", g.nodes),
+        let nodes = match group.expected_nodes {
+            0 => group.nodes.to_string(),
+            expected if expected == group.nodes => format!("{expected} as expected"),
+            expected => format!("✖ {} of {expected}", group.nodes),
         };
-        let configs = match g.configs {
+        let configs = match group.configs {
             0 => "0".into(),
-            count => format!("{count}, drift: {}", g.config_drift),
+            count => format!("{count}, drift: {}", group.config_drift),
         };
-        let configs = if g.own_config {
+        let configs = if group.own_config {
             format!("{configs}, in files")
         } else {
             configs
         };
         vec![
-            g.name.clone(),
+            group.name.clone(),
             nodes,
-            g.plugins.to_string(),
+            group.plugins.to_string(),
             configs,
             changes,
             windows,

@@ -12,7 +12,7 @@ use clap::CommandFactory as _;
 use crate::cli::Cli;
 use crate::fail::Outcome;
 
-pub fn run(dir: &Path) -> Outcome {
+pub fn write_man_pages(dir: &Path) -> Outcome {
     std::fs::create_dir_all(dir)?;
     for command in [
         Cli::command(),
@@ -25,24 +25,24 @@ pub fn run(dir: &Path) -> Outcome {
 }
 
 /// Writes the generated pages of docs/ into `dir`.
-pub fn markdown(dir: &Path) -> Outcome {
+pub fn write_markdown(dir: &Path) -> Outcome {
     std::fs::create_dir_all(dir)?;
-    for (name, text) in pages() {
+    for (name, text) in render_pages() {
         std::fs::write(dir.join(name), text)?;
     }
     Ok(())
 }
 
 /// File name and text of each generated page.
-fn pages() -> [(&'static str, String); 2] {
+fn render_pages() -> [(&'static str, String); 2] {
     [
-        ("cli.md", cli_page::page()),
-        ("errors.md", errors_page::page()),
+        ("cli.md", cli_page::render()),
+        ("errors.md", errors_page::render()),
     ]
 }
 
 /// Text for a cell of a Markdown table, where a bar and a line break would end it.
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.split_whitespace()
         .collect::<Vec<_>>()
         .join(" ")

@@ -1,38 +1,26 @@
 //! `kctl node …`: sets up, inspects and maintains nodes. A node is one Kong with its agent.
 
-pub mod adopt;
-pub mod approve;
-pub mod decommission;
-pub mod get;
-pub mod hold;
-pub mod init;
+mod adopt;
+mod approve;
+mod decommission;
+mod get;
+mod hold;
+mod init;
 pub mod list;
-pub mod reconcile;
+mod reconcile;
 
 use std::time::Duration;
 
 use kctl_shared::certificate::JoinRole;
-use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::NodesResponse;
 
-use super::auth;
+use super::auth::token;
 use crate::cli::{JoinTokenCommand, NodeCommand};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
 
-/// Pause between two looks at a node.
-pub const LOOK: Duration = Duration::from_millis(500);
-
-pub fn told(ctx: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
-    let would = if dry_run { "would be: " } else { "" };
-    ctx.printer.one(done, "nodes", || {
-        done.nodes
-            .iter()
-            .map(|n| format!("✔ {n} {would}{says}\n"))
-            .collect()
-    })
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub async fn run(
@@ -43,32 +31,33 @@ pub async fn run(
     match command {
         NodeCommand::Init(args) => init::run(printer, ctx, args).await,
         NodeCommand::Token(JoinTokenCommand::Create(args)) => {
-            auth::join_token(&ctx()?, JoinRole::Node, args).await
+            token::create_join_token(&ctx()?, JoinRole::Node, args).await
         }
         NodeCommand::List => list::run(&ctx()?).await,
         NodeCommand::Get { id } => get::run(&ctx()?, id).await,
         NodeCommand::Adopt(args) => adopt::run(&ctx()?, args).await,
         NodeCommand::Approve(args) => approve::run(&ctx()?, args).await,
-        NodeCommand::Hold(args) => {
-            hold::hold(
-                &ctx()?,
-                args,
-                HoldChange::Hold,
-                "held: kctl changes nothing on it",
-            )
-            .await
-        }
-        NodeCommand::Unhold(args) => {
-            hold::hold(
-                &ctx()?,
-                args,
-                HoldChange::Unhold,
-                "released: kctl may change it again",
-            )
-            .await
-        }
+        NodeCommand::Hold(args) => hold::hold(&ctx()?, args).await,
+        NodeCommand::Unhold(args) => hold::unhold(&ctx()?, args).await,
         NodeCommand::Drain(args) => hold::drain(&ctx()?, args).await,
         NodeCommand::Reconcile(args) => reconcile::run(&ctx()?, args).await,
         NodeCommand::Decommission(args) => decommission::run(&ctx()?, args).await,
     }
+}
+
+/// Prints the same `result` for every node of the response.
+fn print_result(
+    ctx: &CommandContext,
+    response: &NodesResponse,
+    dry_run: bool,
+    result: &str,
+) -> Outcome {
+    let prefix = if dry_run { "would be: " } else { "" };
+    ctx.printer.one(response, "nodes", || {
+        response
+            .nodes
+            .iter()
+            .map(|node| format!("✔ {node} {prefix}{result}\n"))
+            .collect()
+    })
 }

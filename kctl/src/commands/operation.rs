@@ -19,7 +19,7 @@ use intervention::Action;
 use lookup::Purpose;
 
 pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
-    if let Some((id, purpose)) = target(&mut command) {
+    if let Some((id, purpose)) = id_argument(&mut command) {
         *id = lookup::resolve(ctx, id, purpose).await?;
     }
 
@@ -56,7 +56,7 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
 }
 
 /// The argument that names the command's operation.
-fn target(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
+fn id_argument(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
     match command {
         OperationCommand::List { .. } => None,
         OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => {
@@ -72,12 +72,12 @@ fn target(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
     }
 }
 
-pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
+pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     let request = GetOperationRequest { id: id.to_owned() };
     Ok(ctx.client.unary(OperationApi::get, request).await?)
 }
 
-pub async fn listed(
+pub async fn fetch_operations(
     ctx: &CommandContext,
     request: ListOperationsRequest,
 ) -> Outcome<Vec<OperationView>> {
@@ -89,7 +89,7 @@ pub async fn listed(
 }
 
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
-    let operations = listed(
+    let operations = fetch_operations(
         ctx,
         ListOperationsRequest {
             limit,
@@ -100,22 +100,22 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
     .await?;
     ctx.printer.many(
         &operations,
-        |o| o.id.clone(),
+        |operation| operation.id.clone(),
         |wide| table(&operations, wide),
     )
 }
 
 fn table(operations: &[OperationView], wide: bool) -> Table {
-    let row = |o: &OperationView| {
+    let row = |operation: &OperationView| {
         vec![
-            o.id.clone(),
-            o.kind.clone(),
-            o.plugins.join(","),
-            o.version.clone(),
-            format!("{} {}", describe::mark(o), o.phase),
-            format_time(o.created_at.as_ref()),
-            o.batch.clone(),
-            o.reason.clone(),
+            operation.id.clone(),
+            operation.kind.clone(),
+            operation.plugins.join(","),
+            operation.version.clone(),
+            format!("{} {}", describe::phase_symbol(operation), operation.phase),
+            format_time(operation.created_at.as_ref()),
+            operation.batch.clone(),
+            operation.reason.clone(),
         ]
     };
     build_wide_table(

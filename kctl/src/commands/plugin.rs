@@ -33,7 +33,7 @@ mod release;
 pub mod source;
 pub mod summary;
 
-use super::config;
+use super::config::apply;
 use crate::cli::{PluginCommand, RemoveStep};
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -90,7 +90,7 @@ pub async fn run(
         PluginCommand::Push(args) => push::run(printer, &args),
         PluginCommand::Install(args) => {
             let request = args.source.request()?;
-            config::install_and_apply(&ctx()?, *args, request).await
+            apply::install_and_apply(&ctx()?, *args, request).await
         }
         PluginCommand::Outdated(args) => outdated::run(&ctx()?, &args).await,
         PluginCommand::Upgrade(args) => upgrade::run(&ctx()?, *args).await,

@@ -1,4 +1,4 @@
-//! `kctl status`.
+//! `kctl status`: shows the whole cluster and what needs attention, once or at every change.
 
 mod text;
 
@@ -13,6 +13,8 @@ pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
         return print(ctx, &ctx.client.status().await?);
     }
+
+    // The outer loop reconnects whenever the stream ends.
     loop {
         let mut stream = ctx
             .client
@@ -37,10 +39,13 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
         attention: attention::list(view),
         ..view.clone()
     };
-    view.attention
-        .iter_mut()
-        .for_each(|item| item.fix = ctx.client.advice(&item.fix));
-    view.cluster.take_if(|_| ctx.client.is_local);
+    for item in &mut view.attention {
+        item.fix = ctx.client.advice(&item.fix);
+    }
+    // The embedded member of `--local` is of no interest to the user.
+    if ctx.client.is_local {
+        view.cluster = None;
+    }
     ctx.printer.one(&view, "status", || {
         ctx.client.advice(text::describe(&ctx.printer, &view))
     })

@@ -1,4 +1,6 @@
-//! `kctl version`.
+//! `kctl version`: prints the version of kctl, and that of the control plane if it answers.
+
+use std::time::Duration;
 
 use kctl_shared::proto::v1::VersionRequest;
 use serde::Serialize;
@@ -8,6 +10,9 @@ use crate::client::{Client, ClusterApi};
 use crate::context;
 use crate::fail::Outcome;
 use crate::output::Printer;
+
+/// The version of the control plane is not worth a long wait.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 struct Versions {
@@ -20,13 +25,11 @@ pub async fn run(global: &Global, printer: &Printer) -> Outcome {
     let server = match context::resolve(global) {
         Ok(context) => {
             let client = Client::new(context)?;
-            let asked = client.unary(ClusterApi::version, VersionRequest {});
-            // The version of the control plane is not worth a long wait.
-            tokio::time::timeout(std::time::Duration::from_secs(2), asked)
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .map(|v| v.version)
+            let call = client.unary(ClusterApi::version, VersionRequest {});
+            match tokio::time::timeout(SERVER_TIMEOUT, call).await {
+                Ok(Ok(response)) => Some(response.version),
+                _ => None,
+            }
         }
         Err(_) => None,
     };

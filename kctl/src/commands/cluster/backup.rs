@@ -1,9 +1,10 @@
-//! `kctl cluster backup | inspect | restore`.
+//! `kctl cluster backup | inspect | restore`: downloads a backup, verifies one, and creates a
+//! member's data directory from one. Only `backup` needs a running control plane.
 
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_control_plane::backup::restore::{RestoreOptions, restore as make};
+use kctl_control_plane::backup::restore::{self, RestoreOptions};
 use kctl_control_plane::backup::{Manifest, read};
 use kctl_control_plane::config::Config;
 use kctl_net::file;
@@ -27,7 +28,7 @@ struct BackupOutput<'a> {
     manifest: &'a Manifest,
 }
 
-fn not_written(path: &Path, e: impl std::fmt::Display) -> Fault {
+fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
     Fault::new(Code::BACKUP_NOT_WRITTEN, format!("{}: {e}", path.display()))
         .hint("check the directory and its disk")
 }
@@ -42,7 +43,8 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
         .hint("choose another name, or add --force to replace it")
         .into());
     }
-    let mut part = file::beside(path, 0o600).map_err(|e| not_written(path, e))?;
+
+    let mut temporary = file::beside(path, 0o600).map_err(|e| write_error(path, e))?;
     let mut stream = ctx
         .client
         .unary(ClusterApi::backup, BackupRequest {})
@@ -50,44 +52,45 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     while let Some(chunk) = stream
         .message()
         .await
-        .map_err(|s| Fault::from_status(&s).0)?
+        .map_err(|status| Fault::from_status(&status).0)?
     {
-        part.write_all(&chunk.data)
-            .map_err(|e| not_written(path, e))?;
+        temporary
+            .write_all(&chunk.data)
+            .map_err(|e| write_error(path, e))?;
     }
-    let whole = read::inspect(part.path())?;
-    file::commit(part, path).map_err(|e| not_written(path, e))?;
-    tell(&ctx.printer, path, &whole.manifest)
+
+    let backup = read::inspect(temporary.path())?;
+    file::commit(temporary, path).map_err(|e| write_error(path, e))?;
+    print_backup(&ctx.printer, path, &backup.manifest)
 }
 
 pub fn inspect(printer: &Printer, path: &Path) -> Outcome {
-    let whole = read::inspect(path)?;
-    tell(printer, path, &whole.manifest)
+    let backup = read::inspect(path)?;
+    print_backup(printer, path, &backup.manifest)
 }
 
-fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
+fn print_backup(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
     let bytes = std::fs::metadata(path)?.len();
-    let told = BackupOutput {
+    let output = BackupOutput {
         file: path.display().to_string(),
         bytes,
         manifest,
     };
-    printer.one(&told, &format!("backup/{}", path.display()), || {
-        let m = manifest;
+    printer.one(&output, &format!("backup/{}", path.display()), || {
         let mut out = format!(
             "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  epoch {}, log index {}, {}, {}\n",
             path.display(),
-            m.created_at,
-            m.kctl,
-            m.epoch,
-            m.index,
-            plural::count(m.nodes, "node"),
-            plural::count(m.releases, "release")
+            manifest.created_at,
+            manifest.kctl,
+            manifest.epoch,
+            manifest.index,
+            plural::count(manifest.nodes, "node"),
+            plural::count(manifest.releases, "release")
         );
-        for p in &m.plugins {
-            out.push_str(&format!("  {} {} in group {}   {}\n", p.name, p.version, p.group, p.digest));
+        for plugin in &manifest.plugins {
+            out.push_str(&format!("  {} {} in group {}   {}\n", plugin.name, plugin.version, plugin.group, plugin.digest));
         }
-        for id in &m.live_operations {
+        for id in &manifest.live_operations {
             out.push_str(&format!("  operation {id} had not ended; restoring aborts it\n"));
         }
         out
@@ -105,23 +108,23 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
         members: config.members()?,
         epoch: args.epoch,
     };
-    let done = make(&args.file, &options)?;
-    printer.one(&done, &format!("member/{}", done.member), || {
+    let result = restore::restore(&args.file, &options)?;
+    printer.one(&result, &format!("member/{}", result.member), || {
         let mut out = format!(
             "✔ restored member {} of a new cluster to {} (epoch {}; the backup had {})\n",
-            done.member,
-            done.data_dir.display(),
-            done.epoch,
-            done.former_epoch
+            result.member,
+            result.data_dir.display(),
+            result.epoch,
+            result.former_epoch
         );
-        for id in &done.aborted {
+        for id in &result.aborted {
             out.push_str(&format!("  operation {id} had not ended and is aborted\n"));
         }
-        if done.members.len() > 1 {
+        if result.members.len() > 1 {
             out.push_str(&format!(
                 "  then on each other member: kctl cluster restore {} --epoch {} --config ITS-CONFIGURATION\n",
                 args.file.display(),
-                done.epoch
+                result.epoch
             ));
         }
         out.push_str("  start the member, then approve the agents: kctl node approve --all-nodes\n");

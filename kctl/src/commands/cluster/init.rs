@@ -1,6 +1,10 @@
 //! `kctl cluster init`: makes this machine the first member of a new cluster, or a further member of a running one.
+//!
+//! 1. Read member.toml and check it against the command line, or generate one.
+//! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
+//! 3. On the first member, print the commands with which other machines join.
 
-pub mod login;
+mod login;
 
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
@@ -25,6 +29,7 @@ use crate::context;
 use crate::fail::Outcome;
 use crate::output::Printer;
 use crate::paths::MEMBER_CONFIG;
+use crate::setup;
 use crate::setup::address::{Host, port_of};
 use crate::setup::execute::{self, Role, create_directory};
 use crate::setup::files::{self, Service};
@@ -32,13 +37,13 @@ use crate::setup::join::JoinToken;
 use crate::setup::machine::{self, not_written};
 use crate::setup::plan::{self, Account, MemberFacts};
 use crate::setup::service::POLL;
-use crate::setup::{self};
 use login::Invitations;
 
-const PORT: u16 = 7101;
+const DEFAULT_PORT: u16 = 7101;
+const FIRST_MEMBER_ID: u64 = 1;
 /// A joining member draws its id from this range. Its certificate names the id, so it needs one before it can ask the
 /// cluster. The leader rejects an id that was used before; the odds of that are one in 900 million for each former member.
-const IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
+const MEMBER_IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
 
 #[derive(Serialize)]
 struct MemberReport {
@@ -50,11 +55,13 @@ struct MemberReport {
     invitations: Option<Invitations>,
 }
 
+/// The member that this command sets up.
 struct Member<'a> {
     global: &'a Global,
     config: Config,
     /// Its gRPC URL.
     url: String,
+    /// `None` for the first member.
     token: Option<JoinToken>,
 }
 
@@ -68,12 +75,11 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
     let _lock = machine::claim(args.run.dry_run)?;
 
     let (config, new_config) = if machine::exists(Path::new(MEMBER_CONFIG)) {
-        (
-            existing_config(host.as_ref(), args.port, token.is_some())?,
-            None,
-        )
+        let config = load_existing_config(host.as_ref(), args.port, token.is_some())?;
+        (config, None)
     } else {
-        let (config, text) = new_config(host, args.port.unwrap_or(PORT), token.as_ref()).await?;
+        let (config, text) =
+            generate_config(host, args.port.unwrap_or(DEFAULT_PORT), token.as_ref()).await?;
         (config, Some(text))
     };
     let address = config.address()?.encrypted();
@@ -83,7 +89,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         url: address.grpc.clone(),
         token,
     };
-    let facts = member.facts(new_config).await?;
+    let facts = member.gather_facts(new_config).await?;
     let plan = plan::member(&machine::survey(None)?, &facts);
 
     let id = member.config.id;
@@ -100,21 +106,21 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
     }
 
     execute::run(&plan, &member, args.run.timeout).await?;
-    let mut done = format!(
+    let mut result_text = format!(
         "✔ member {id} votes at {}; dashboard: {}\n",
         report.address, report.dashboard
     );
     if facts.is_first {
-        let client = login::administrator(&member.url, &member.certificates()?).await?;
-        let invitations =
-            Invitations::create(&client.ok_or_else(|| login::not_logged_in(&member.url))?).await?;
-        done += &invitations.text();
+        let client = login::find_admin_client(&member.url, &member.certificates()?).await?;
+        let client = client.ok_or_else(|| login::not_logged_in_error(&member.url))?;
+        let invitations = Invitations::create(&client).await?;
+        result_text += &invitations.text();
         report.invitations = Some(invitations);
     }
-    setup::report(printer, &plan, report, &name, Some(done))
+    setup::report(printer, &plan, report, &name, Some(result_text))
 }
 
-fn conflict(message: String, hint: &str) -> Fault {
+fn conflict_error(message: String, hint: &str) -> Fault {
     Fault::new(
         Code::ALREADY_SET_UP,
         format!("{message}; nothing was changed"),
@@ -122,24 +128,28 @@ fn conflict(message: String, hint: &str) -> Fault {
     .hint(hint)
 }
 
-fn start_over(config: &Config) -> String {
+fn start_over_hint(config: &Config) -> String {
     let id = config.id;
-    let data = config.data_dir.display();
+    let data_dir = config.data_dir.display();
     format!(
-        "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data}"
+        "to start over: kctl cluster remove {id}, stop the member, delete {MEMBER_CONFIG} and {data_dir}"
     )
 }
 
 /// The configuration that the machine has, if it agrees with the command line.
-fn existing_config(host: Option<&Host>, port: Option<u16>, joins: bool) -> Result<Config, Fault> {
+fn load_existing_config(
+    host: Option<&Host>,
+    port: Option<u16>,
+    joins: bool,
+) -> Result<Config, Fault> {
     let config = Config::load(Path::new(MEMBER_CONFIG))?;
     let id = config.id;
     let url = config.address()?.grpc;
-    let own = Host::parse(host_of(&url)?)?;
+    let configured_host = Host::parse(host_of(&url)?)?;
+    let has_other_address = host.is_some_and(|host| *host != configured_host)
+        || port.is_some_and(|port| Some(port) != port_of(&url));
 
-    let differs = if host.is_some_and(|host| *host != own)
-        || port.is_some_and(|port| Some(port) != port_of(&url))
-    {
+    let difference = if has_other_address {
         format!("this machine is member {id} with another address, {url}")
     } else if !joins && config.join.is_some() {
         format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
@@ -147,53 +157,59 @@ fn existing_config(host: Option<&Host>, port: Option<u16>, joins: bool) -> Resul
         format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
     } else if !config.is_encrypted() && identity::stored(&config)?.chain.is_empty() {
         let message = format!("this machine is member {id} of a cluster without encryption");
-        return Err(conflict(message, "encrypt it first: kctl cluster encrypt"));
+        return Err(conflict_error(
+            message,
+            "encrypt it first: kctl cluster encrypt",
+        ));
     } else {
         return Ok(config);
     };
-    Err(conflict(differs, &start_over(&config)))
+    Err(conflict_error(difference, &start_over_hint(&config)))
 }
 
 /// The configuration of a new member, and its text.
-async fn new_config(
+async fn generate_config(
     host: Option<Host>,
     port: u16,
     token: Option<&JoinToken>,
 ) -> Result<(Config, String), Fault> {
-    let join = token.map(|token| token.token.members.as_slice());
+    let members_to_join = token.map(|token| token.token.members.as_slice());
     let host = match host {
         Some(host) => host,
-        None => Host::towards(join.unwrap_or_default()).await?,
+        None => Host::towards(members_to_join.unwrap_or_default()).await?,
     };
     let listen = host.listen_address()?;
-    let with_id = |id| {
-        let text = files::member_config(id, &host, listen, port, join);
+    let config_with_id = |id| {
+        let text = files::member_config(id, &host, listen, port, members_to_join);
         let config =
             toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
         config.map(|config| (config, text))
     };
 
-    let (config, text) = with_id(1)?;
+    let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
     // A run that failed half-way has left the certificate, and the id in it.
-    let certified = Keys::new(identity::stored(&config)?)?
+    let certificate_subject = Keys::new(identity::stored(&config)?)?
         .holder()
         .map(|holder| holder.subject);
-    if identity::has_store(&config) || certified.is_some() && join.is_none() {
-        let data = config.data_dir.display();
-        let hint = format!("restore that file; or, to start over, delete {data}");
-        return Err(conflict(
-            format!("{data} has the data of a member, but there is no {MEMBER_CONFIG}"),
+    if identity::has_store(&config) || (certificate_subject.is_some() && join.is_none()) {
+        let data_dir = config.data_dir.display();
+        let hint = format!("restore that file; or, to start over, delete {data_dir}");
+        return Err(conflict_error(
+            format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}"),
             &hint,
         ));
     }
 
-    match (join, certified) {
+    match (members_to_join, certificate_subject) {
         (None, _) => Ok((config, text)),
-        (Some(_), Some(Subject::Member(id))) => with_id(id),
-        (Some(_), _) => {
-            with_id(IDS.start + uuid::Uuid::new_v4().as_u64_pair().1 % (IDS.end - IDS.start))
-        }
+        (Some(_), Some(Subject::Member(id))) => config_with_id(id),
+        (Some(_), _) => config_with_id(draw_member_id()),
     }
+}
+
+fn draw_member_id() -> u64 {
+    let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+    MEMBER_IDS.start + random % (MEMBER_IDS.end - MEMBER_IDS.start)
 }
 
 impl Member<'_> {
@@ -206,35 +222,37 @@ impl Member<'_> {
         Client::of_machine(vec![self.url.clone()], self.certificates()?)
     }
 
-    async fn facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
+    /// Checks the token, and collects what the plan depends on.
+    async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
         let config = &self.config;
-        let own = self.certificates()?;
+        let certificates = self.certificates()?;
         let has_store = identity::has_store(config);
-        let is_certified =
-            !own.chain.is_empty() && (has_store || CertificateNames::of(config)?.fit(&own));
+        let is_certified = !certificates.chain.is_empty()
+            && (has_store || CertificateNames::of(config)?.fit(&certificates));
 
         match &self.token {
             Some(token) if !is_certified => token.check().await?,
-            Some(token) if !token.is_from_cluster_of(&own).await? => {
+            Some(token) if !token.is_from_cluster_of(&certificates).await? => {
                 let message = format!(
                     "this machine is member {} of another cluster than the token's",
                     config.id
                 );
-                return Err(conflict(message, &start_over(config)).into());
+                return Err(conflict_error(message, &start_over_hint(config)).into());
             }
             Some(_) => {}
             // A context file that cannot be read would fail the login, at the very end.
             None => drop(context::file()?),
         }
 
+        // An existing store keeps its owner, even if that is not kctl's system user.
         let user = machine::own_user();
         let owner = config
             .data_dir
             .metadata()
             .ok()
-            .map(|data| (data.uid(), data.gid()));
+            .map(|data_dir| (data_dir.uid(), data_dir.gid()));
         let account = match owner {
-            Some((uid, gid)) if has_store && user.is_none_or(|(own, _)| own != uid) => {
+            Some((uid, gid)) if has_store && user.is_none_or(|(kctl_uid, _)| kctl_uid != uid) => {
                 Account::Owner { uid, gid }
             }
             _ => Account::Own,
@@ -256,14 +274,14 @@ impl Member<'_> {
     /// Whether this member has its ports. Fails if another process has one of them.
     async fn is_running(&self, is_configured: bool) -> Result<bool, Fault> {
         let listen = &self.config.listen;
-        let taken = |address| {
+        let find_bind_error = |address| {
             TcpListener::bind(address)
                 .err()
                 .map(|error| (address, error))
         };
         let Some((address, error)) = [listen.grpc, listen.http, listen.raft]
             .into_iter()
-            .find_map(taken)
+            .find_map(find_bind_error)
         else {
             return Ok(false);
         };
@@ -281,11 +299,11 @@ impl Member<'_> {
         if machine::has_systemd() && machine::property(unit, "SubState")? == "running" {
             return Ok(true);
         }
-        let identified = self
+        let response = self
             .client()?
             .unary(ClusterApi::identify, IdentifyRequest {})
             .await;
-        match identified.map(|answer| answer.member) {
+        match response.map(|answer| answer.member) {
             Ok(Some(member)) if member.id == self.config.id => Ok(true),
             _ => {
                 Err(in_use.hint("stop the process that has the port, then run this command again"))
@@ -307,7 +325,7 @@ impl Role for Member<'_> {
         let names = CertificateNames::of(&self.config)?;
         let subject = Subject::Member(self.config.id);
 
-        let issued = tls::certify(
+        let certificates = tls::certify(
             Arc::new(Tcp),
             &token.token,
             &subject,
@@ -315,21 +333,22 @@ impl Role for Member<'_> {
             String::new(),
         )
         .await;
-        let issued = issued.map_err(|fault| token.explain(fault))?;
-        names.check(&issued)?;
+        let certificates = certificates.map_err(|fault| token.explain(fault))?;
+        names.check(&certificates)?;
 
-        let data = &self.config.data_dir;
-        create_directory(data, 0o700).map_err(|e| not_written(data, &e))?;
-        identity::store(&self.config, &issued)
+        let data_dir = &self.config.data_dir;
+        create_directory(data_dir, 0o700).map_err(|e| not_written(data_dir, &e))?;
+        identity::store(&self.config, &certificates)
     }
 
+    /// Waits until the member is a voter.
     async fn ready(&self) -> Result<(), Fault> {
-        let votes = |m: &MemberView| m.id == self.config.id && m.role == MemberRole::Voter;
+        let is_own_voter = |m: &MemberView| m.id == self.config.id && m.role == MemberRole::Voter;
         loop {
             match self.cluster().await {
-                Ok(view) if view.members.iter().any(votes) => return Ok(()),
+                Ok(view) if view.members.iter().any(is_own_voter) => return Ok(()),
                 Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
-                    return Err(fault.hint(start_over(&self.config)));
+                    return Err(fault.hint(start_over_hint(&self.config)));
                 }
                 _ => tokio::time::sleep(POLL).await,
             }
@@ -337,7 +356,7 @@ impl Role for Member<'_> {
     }
 
     async fn log_in(&self) -> Outcome {
-        if login::administrator(&self.url, &self.certificates()?)
+        if login::find_admin_client(&self.url, &self.certificates()?)
             .await?
             .is_some()
         {
@@ -346,7 +365,7 @@ impl Role for Member<'_> {
         }
         // Only the leader creates a token for a login.
         if self.cluster().await?.leader != Some(self.config.id) {
-            return Err(login::not_logged_in(&self.url).into());
+            return Err(login::not_logged_in_error(&self.url).into());
         }
         login::log_in(self.global, &self.url, &self.config.data_dir).await
     }

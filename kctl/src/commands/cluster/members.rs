@@ -1,4 +1,5 @@
-//! `kctl cluster members | join | remove | transfer-leader`.
+//! `kctl cluster members | join | remove | transfer-leader`: lists and changes the members of the
+//! control plane. The leader adds or removes a member in the background, so kctl polls for the end.
 
 use std::time::Duration;
 
@@ -18,7 +19,45 @@ use crate::confirmation;
 use crate::fail::{CliError, Outcome};
 use crate::progress::Waits;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What a change of membership makes of the member. The methods get the member as the cluster
+/// lists it now, or `None` if it is not listed.
+#[derive(Clone, Copy)]
+enum Goal {
+    Voter,
+    Removed,
+}
+
+impl Goal {
+    fn is_reached(self, member: Option<&MemberView>) -> bool {
+        match self {
+            Self::Voter => member.is_some_and(|member| member.role == MemberRole::Voter),
+            Self::Removed => member.is_none(),
+        }
+    }
+
+    fn describe_progress(self, member: Option<&MemberView>) -> String {
+        let missing_artifacts = member.and_then(|m| m.artifacts_missing).unwrap_or(0);
+        let is_learner = member.is_some_and(|m| m.role == MemberRole::Learner);
+        match self {
+            Self::Voter if missing_artifacts > 0 => format!(
+                "it still needs {}",
+                plural::count(missing_artifacts, "artifact")
+            ),
+            Self::Voter if is_learner => "it is receiving the log".into(),
+            Self::Voter => "it is being added".into(),
+            Self::Removed => "it is being removed".into(),
+        }
+    }
+
+    fn describe_result(self) -> &'static str {
+        match self {
+            Self::Voter => "is a voter",
+            Self::Removed => "is removed; its process exits by itself",
+        }
+    }
+}
 
 pub async fn list(ctx: &CommandContext) -> Outcome {
     let view = ctx.client.cluster().await?;
@@ -36,18 +75,7 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
         dry_run: args.dry_run,
     };
     let change = ctx.client.unary(ClusterApi::join, request).await?;
-    let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == MemberRole::Voter);
-    let waits = |m: Option<&MemberView>| match m {
-        Some(MemberView {
-            artifacts_missing: Some(n @ 1..),
-            ..
-        }) => {
-            format!("it still needs {}", plural::count(n, "artifact"))
-        }
-        Some(m) if m.role == MemberRole::Learner => "it is receiving the log".into(),
-        _ => "it is being added".into(),
-    };
-    settle(ctx, &change, &args, votes, waits, "is a voter").await
+    wait_for_change(ctx, &change, &args, Goal::Voter).await
 }
 
 pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
@@ -64,71 +92,63 @@ pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) 
         dry_run: args.dry_run,
     };
     let change = ctx.client.unary(ClusterApi::remove_member, request).await?;
-    let waits = |_: Option<&MemberView>| "it is being removed".into();
-    settle(
-        ctx,
-        &change,
-        &args,
-        |m| m.is_none(),
-        waits,
-        "is removed; its process exits by itself",
-    )
-    .await
+    wait_for_change(ctx, &change, &args, Goal::Removed).await
 }
 
 /// Waits until the change has taken effect, and prints its progress.
-async fn settle(
+async fn wait_for_change(
     ctx: &CommandContext,
     change: &MemberChange,
     args: &MemberArgs,
-    is_so: impl Fn(Option<&MemberView>) -> bool,
-    waits: impl Fn(Option<&MemberView>) -> String,
-    done: &str,
+    goal: Goal,
 ) -> Outcome {
     let id = change.id;
-    let tell = |text: &str| {
+    let print_result = |text: &str| {
         ctx.printer.one(change, &format!("member/{id}"), || {
             format!("✔ member {id}{text}\n")
         })
     };
 
     if args.dry_run {
-        return tell(": the change is possible (--dry-run)");
+        return print_result(": the change is possible (--dry-run)");
     }
     if args.detach {
-        return tell(": the change has started; see kctl cluster members");
+        return print_result(": the change has started; see kctl cluster members");
     }
 
     let deadline = Instant::now() + args.timeout;
-    let mut said = Waits::without_bars(Some(args.timeout));
+    let mut throttle = Waits::without_bars(Some(args.timeout));
     loop {
         let view = ctx.client.cluster().await?;
         let member = view.members.iter().find(|m| m.id == id);
-        if is_so(member) {
+        if goal.is_reached(member) {
             break;
         }
 
-        if said.is_due(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
-            eprintln!("  member {id}: {}", waits(member));
+        if throttle.is_due(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
+            eprintln!("  member {id}: {}", goal.describe_progress(member));
         }
         if Instant::now() > deadline {
             eprintln!("  still in progress; check again: kctl cluster members");
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    tell(&format!(" {done}"))
+    print_result(&format!(" {}", goal.describe_result()))
 }
 
 pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
     let request = TransferLeaderRequest { id };
-    let now = ctx
+    let response = ctx
         .client
         .unary(ClusterApi::transfer_leader, request)
         .await?;
     ctx.printer
-        .one(&now, &format!("member/{}", now.leader), || {
-            format!("✔ member {} leads (term {})\n", now.leader, now.term)
+        .one(&response, &format!("member/{}", response.leader), || {
+            format!(
+                "✔ member {} leads (term {})\n",
+                response.leader, response.term
+            )
         })
 }

@@ -14,22 +14,22 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
 }
 
 pub fn member_table(view: &ClusterView) -> Table {
-    let row = |m: &kctl_shared::proto::v1::MemberView| {
-        let artifacts = match m.artifacts_missing {
+    let row = |member: &kctl_shared::proto::v1::MemberView| {
+        let artifacts = match member.artifacts_missing {
             None => "-".into(),
             Some(0) => "all".into(),
             Some(n) => format!("{n} missing"),
         };
         vec![
-            m.id.to_string(),
-            m.address.clone(),
-            m.role.clone(),
-            with_symbol(&m.state),
-            m.applied_index.to_string(),
+            member.id.to_string(),
+            member.address.clone(),
+            member.role.clone(),
+            with_symbol(&member.state),
+            member.applied_index.to_string(),
             artifacts,
-            match m.feature_level {
+            match member.feature_level {
                 0 => "-".into(),
-                level => format!("{} (level {level})", m.version),
+                level => format!("{} (level {level})", member.version),
             },
         ]
     };

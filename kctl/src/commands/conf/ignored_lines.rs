@@ -7,25 +7,25 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::fault;
+use super::conf_error;
 use crate::cli::ConfFileArgs;
 use crate::fail::{CliError, Outcome};
 
-const CUSTOM: &str = "custom_plugins";
+const CUSTOM_PLUGINS: &str = "custom_plugins";
 
-/// Fails if Kong ignores or misreads the list of plugins.
-pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
-    let Some(text) = conf.as_conf() else {
+/// Fails if Kong ignores or misreads the list of plugins, which is the setting `key`.
+pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
+    let Some(kong_conf) = conf.as_conf() else {
         return Ok(());
     };
     let path = args.conf.display();
-    if let Some(list) = text.misread_list() {
-        return Err(fault(list.error(), &args.conf));
+    if let Some(list) = kong_conf.misread_list() {
+        return Err(conf_error(list.error(), &args.conf));
     }
     if conf.get(key).is_some() {
         return Ok(());
     }
-    if let Some(line) = text.ignored().into_iter().find(|line| line.key == key) {
+    if let Some(line) = kong_conf.ignored().into_iter().find(|line| line.key == key) {
         let message = format!(
             "Kong ignores `{key}` in line {} of {path}: {}; write `{}`",
             line.number(),
@@ -36,11 +36,15 @@ pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
             .hint(format!("nothing was changed; kctl conf get --conf {path}"))
             .into());
     }
-    match old_list(text, key).filter(|_| args.kong.is_none()) {
+    // Whether Kong reads `custom_plugins` depends on its version.
+    if args.kong.is_some() {
+        return Ok(());
+    }
+    match merge_custom_plugins(kong_conf, key) {
         None => Ok(()),
         Some(names) => Err(CliError::usage(
             Code::KONG_VERSION_NEEDED,
-            format!("{path} lists plugins in `{CUSTOM}`, which Kong reads only before 1.0"),
+            format!("{path} lists plugins in `{CUSTOM_PLUGINS}`, which Kong reads only before 1.0"),
             format!(
                 "add the version of Kong, for example --kong 0.13.1; from Kong 1.0 on, write `{key} = {names}` instead"
             ),
@@ -49,16 +53,16 @@ pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
 }
 
 /// A warning for each line of the file that Kong ignores or misreads.
-pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
-    let Some(text) = conf.as_conf() else {
+pub fn collect_warnings(conf: &NodeConf, key: &str) -> Vec<String> {
+    let Some(kong_conf) = conf.as_conf() else {
         return Vec::new();
     };
-    let mut warnings: Vec<String> = text
+    let mut warnings: Vec<String> = kong_conf
         .misread_list()
         .iter()
         .map(|list| list.error().message)
         .collect();
-    warnings.extend(text.ignored().iter().map(|line| {
+    warnings.extend(kong_conf.ignored().iter().map(|line| {
         format!(
             "Kong ignores `{}` in line {}: {}; write `{}`",
             line.key,
@@ -67,36 +71,40 @@ pub fn warnings(conf: &NodeConf, key: &str) -> Vec<String> {
             line.shown()
         )
     }));
-    warnings.extend(text.repeated().iter().map(|repeated| {
+    warnings.extend(kong_conf.repeated().iter().map(|repeated| {
         let key = &repeated.key;
         let numbers = repeated.numbers();
-        let counts = repeated.counts();
+        let effective_line = repeated.counts();
         format!(
-            "`{key}` is set in lines {numbers}, and only line {counts} counts; {}",
+            "`{key}` is set in lines {numbers}, and only line {effective_line} counts; {}",
             repeated.advice()
         )
     }));
-    warnings.extend(old_list(text, key).map(|names| {
-        format!("`{CUSTOM}` has no effect from Kong 1.0 on: write `{key} = {names}`, or add --kong VERSION for an older Kong")
+    warnings.extend(merge_custom_plugins(kong_conf, key).map(|names| {
+        format!("`{CUSTOM_PLUGINS}` has no effect from Kong 1.0 on: write `{key} = {names}`, or add --kong VERSION for an older Kong")
     }));
     warnings
 }
 
 /// A warning if `conf` is the file that Kong generates, where edits do not last.
-pub fn rendered(conf: &Path) -> Option<String> {
-    let rendered = conf.file_name().is_some_and(|name| name == ".kong_env");
-    rendered.then(|| {
+pub fn generated_file_warning(conf: &Path) -> Option<String> {
+    let is_generated = conf.file_name().is_some_and(|name| name == ".kong_env");
+    is_generated.then(|| {
         "Kong overwrites .kong_env from kong.conf at its next start; edit kong.conf too".into()
     })
 }
 
-/// The list for `plugins` that replaces `custom_plugins`, if Kong no longer reads that key and it adds names.
-fn old_list(text: &KongConf, key: &str) -> Option<String> {
-    let custom = text
-        .get(CUSTOM)
-        .filter(|_| key != CUSTOM && !text.reads(CUSTOM))?;
-    let plugins = text.get(key);
+/// Merges `custom_plugins` into the list of `key`. `None` if this Kong still reads
+/// `custom_plugins`, or if that adds no name.
+fn merge_custom_plugins(kong_conf: &KongConf, key: &str) -> Option<String> {
+    let custom = kong_conf.get(CUSTOM_PLUGINS)?;
+    if key == CUSTOM_PLUGINS || kong_conf.reads(CUSTOM_PLUGINS) {
+        return None;
+    }
+
+    let plugins = kong_conf.get(key);
     let names = names_without_custom_plugins(plugins.as_deref(), &custom);
-    let counted = plugins.as_deref().map_or(1, |list| names_meant(list).len());
-    (names.len() > counted).then(|| names.join(","))
+    // The default list has one name, `bundled`.
+    let former_count = plugins.as_deref().map_or(1, |list| names_meant(list).len());
+    (names.len() > former_count).then(|| names.join(","))
 }

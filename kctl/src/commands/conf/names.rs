@@ -9,44 +9,57 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{BUNDLED, PluginName, comes_with};
 
-use super::flags;
+use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
 use crate::fail::Outcome;
 
-/// The valid names of `args`. `verb` is the subcommand, for the hint.
-pub fn checked(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
-    let names: Result<BTreeSet<String>, Fault> = args
-        .names
-        .iter()
-        .map(|name| check(name).map(|()| name.clone()))
-        .collect();
-    Ok(names.map_err(|error| {
-        let meant = names_meant(&args.names.join(" "));
-        let valid = !meant.is_empty() && meant.iter().all(|name| check(name).is_ok());
-        let hint = match valid {
-            true => format!("kctl conf {verb} {} {}", meant.join(" "), flags(&args.file)),
-            false => format!("kctl explain {}", error.code),
-        };
-        error.hint(hint)
-    })?)
+/// Validates the names on the command line. `verb` is the subcommand, for the hint.
+pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
+    let Err(error) = args.names.iter().try_for_each(|name| check_name(name)) else {
+        return Ok(args.names.iter().cloned().collect());
+    };
+
+    // The user may have pasted a list such as `a,b`. Then the hint has the corrected command.
+    let intended_names = names_meant(&args.names.join(" "));
+    let can_correct =
+        !intended_names.is_empty() && intended_names.iter().all(|name| check_name(name).is_ok());
+    let hint = if can_correct {
+        format!(
+            "kctl conf {verb} {} {}",
+            intended_names.join(" "),
+            format_file_options(&args.file)
+        )
+    } else {
+        format!("kctl explain {}", error.code)
+    };
+    Err(error.hint(hint).into())
 }
 
-fn check(name: &str) -> Result<(), Fault> {
-    let plain = |name: &str| match PluginName::parse(name) {
-        Err(error) if error.code != Code::PLUGIN_BUNDLED => Err(error),
-        _ => Ok(()),
-    };
+fn check_name(name: &str) -> Result<(), Fault> {
     // `acme.stamp` is kong/plugins/acme/stamp.
-    let in_folder = || name.contains('.') && name.split('.').all(|part| plain(part).is_ok());
-    if name == "bundled" || in_folder() {
+    let is_nested =
+        name.contains('.') && name.split('.').all(|part| check_plain_name(part).is_ok());
+    if name == "bundled" || is_nested {
         Ok(())
     } else {
-        plain(name)
+        check_plain_name(name)
+    }
+}
+
+/// Unlike an install, the list may name Kong's own plugins.
+fn check_plain_name(name: &str) -> Result<(), Fault> {
+    match PluginName::parse(name) {
+        Err(error) if error.code != Code::PLUGIN_BUNDLED => Err(error),
+        _ => Ok(()),
     }
 }
 
 /// Fails if a plugin to remove is only listed as a part of `bundled`: Kong cannot leave out a single one of those.
-pub fn refuse_bundled(args: &ConfFileArgs, conf: &NodeConf, remove: &BTreeSet<String>) -> Outcome {
+pub fn ensure_not_only_bundled(
+    args: &ConfFileArgs,
+    conf: &NodeConf,
+    remove: &BTreeSet<String>,
+) -> Outcome {
     let listed = conf.plugins().unwrap_or_default();
     let Some(name) = remove
         .iter()
@@ -54,13 +67,13 @@ pub fn refuse_bundled(args: &ConfFileArgs, conf: &NodeConf, remove: &BTreeSet<St
     else {
         return Ok(());
     };
-    let all = BUNDLED
+    let bundled_plugins = BUNDLED
         .iter()
         .map(|(name, _)| (*name).to_owned())
-        .filter(|name| comes_with(name, version(args)));
-    let others = listed.iter().filter(|name| *name != "bundled").cloned();
-    let kept: Vec<String> = all
-        .chain(others)
+        .filter(|name| comes_with(name, kong_version(args)));
+    let custom_plugins = listed.iter().filter(|name| *name != "bundled").cloned();
+    let kept: Vec<String> = bundled_plugins
+        .chain(custom_plugins)
         .filter(|name| !remove.contains(name))
         .collect();
     let message = format!(
@@ -76,29 +89,28 @@ pub fn refuse_bundled(args: &ConfFileArgs, conf: &NodeConf, remove: &BTreeSet<St
 }
 
 /// A warning for each removed name that `bundled` still includes.
-pub fn still_loaded(
+pub fn still_loaded_warnings(
     args: &ConfFileArgs,
     conf: &NodeConf,
     removed: &BTreeSet<String>,
 ) -> Vec<String> {
     let listed = conf.plugins().unwrap_or_default();
-    let there = removed
+    removed
         .iter()
-        .filter(|name| is_in_bundled(args, &listed, name));
-    there
+        .filter(|name| is_in_bundled(args, &listed, name))
         .map(|name| format!("Kong still loads `{name}`, which is a part of `bundled`"))
         .collect()
 }
 
 fn is_in_bundled(args: &ConfFileArgs, listed: &[String], name: &str) -> bool {
-    listed.iter().any(|listed| listed == "bundled") && comes_with(name, version(args))
+    listed.iter().any(|listed| listed == "bundled") && comes_with(name, kong_version(args))
 }
 
 /// Major and minor version from `--kong`; without it, those of the newest Kong.
-fn version(args: &ConfFileArgs) -> (u16, u16) {
-    let said = args
+fn kong_version(args: &ConfFileArgs) -> (u16, u16) {
+    let given_version = args
         .kong
         .as_deref()
         .and_then(|version| KongVersion::parse(version).ok());
-    said.unwrap_or(Dialect::default().version).line()
+    given_version.unwrap_or(Dialect::default().version).line()
 }

@@ -1,70 +1,52 @@
-//! `kctl config set | delete | adopt`.
+//! `kctl config set | delete | adopt`: changes single plugin configurations, without a file.
+//!
+//! A configuration's scope is the service, route, consumer and consumer group that it applies to.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigScope, ConfigView, ConfigsRequest, PluginConfig};
+use kctl_shared::proto::v1::{ConfigView, ConfigsRequest, PluginConfig};
 use serde_json::{Map, Value};
 
-use super::change;
+use super::change::{compare, confirm_and_apply};
 use super::report::DiffOutput;
-use super::show::{configs, is_meant, not_found, scope_of};
+use super::show::{Secrets, fetch_configs, has_name, not_found_error, parse_scope, scope_parts};
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
+/// Updates the plugin's configuration with this scope, or creates one.
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
-    let scope = scope_of(&args.scope);
-    let ConfigScope {
-        service,
-        route,
-        consumer,
-        consumer_group,
-    } = scope.clone();
+    let scope = parse_scope(&args.scope);
     let new = PluginConfig {
         plugin: args.plugin,
-        service,
-        route,
-        consumer,
-        consumer_group,
+        service: scope.service.clone(),
+        route: scope.route.clone(),
+        consumer: scope.consumer.clone(),
+        consumer_group: scope.consumer_group.clone(),
         ..PluginConfig::default()
     };
-
-    let same = |view: &ConfigView| {
-        let config = view.config.as_ref()?;
-        let key = |c: &PluginConfig| {
-            [
-                &c.plugin,
-                &c.service,
-                &c.route,
-                &c.consumer,
-                &c.consumer_group,
-            ]
-            .map(Clone::clone)
-        };
-        // A configuration that applies to the scope and has the same parts is the one, whether by name or by id.
-        let parts = |c: &PluginConfig| key(c).map(|part| part.is_empty());
-        let applies =
-            view.effective.is_some() && config.plugin == new.plugin && parts(config) == parts(&new);
-        (applies || key(config) == key(&new)).then(|| config.clone())
-    };
-
-    let found = configs(ctx, &args.group.group, false, Some(scope)).await?;
-    let mut config = found.iter().find_map(same).unwrap_or(new);
+    let existing = fetch_configs(ctx, &args.group.group, Secrets::Masked, Some(scope)).await?;
+    let mut config = existing
+        .into_iter()
+        .find(|view| has_same_plugin_and_scope(view, &new))
+        .and_then(|view| view.config)
+        .unwrap_or(new);
 
     // Start from the existing values, so that fields that the command does not name are kept.
     let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
+    // This copy also has the fields that the command resets with `null`, to check their names.
     let mut with_nulls = values.clone();
     for (path, text) in &args.values {
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         // Kong stores a null, and fills in the default only for a field that is left out.
-        let edited = if value.is_null() {
-            remove(&mut values, path);
+        let result = if value.is_null() {
+            remove_field(&mut values, path);
             Ok(())
         } else {
-            insert(&mut values, path, value.clone())
+            set_field(&mut values, path, value.clone())
         };
-        edited
-            .and_then(|()| insert(&mut with_nulls, path, value))
+        result
+            .and_then(|()| set_field(&mut with_nulls, path, value))
             .map_err(|part| {
                 let message = format!("{path}: {part} is not a record, so it has no fields");
                 CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
@@ -80,15 +62,32 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         ..ConfigsRequest::default()
     };
     if with_nulls != values {
-        check_names(ctx, request.clone(), &with_nulls).await?;
+        check_field_names(ctx, request.clone(), &with_nulls).await?;
     }
-    change(ctx, request, None, &args.flow, args.watch, None).await
+    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
+}
+
+fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
+    let Some(config) = &view.config else {
+        return false;
+    };
+    let scope = scope_parts(config);
+    let wanted_scope = scope_parts(wanted);
+    // One side may name an entity by id and the other by name. They are the same entities if the
+    // leader says that the configuration applies to the scope, and both have the same parts.
+    let is_equivalent = view.effective.is_some()
+        && scope.map(String::is_empty) == wanted_scope.map(String::is_empty);
+    config.plugin == wanted.plugin && (scope == wanted_scope || is_equivalent)
 }
 
 /// Rejects a misspelt field in `values`, which leaving it out of the request would hide.
-async fn check_names(ctx: &CommandContext, mut request: ConfigsRequest, values: &Value) -> Outcome {
+async fn check_field_names(
+    ctx: &CommandContext,
+    mut request: ConfigsRequest,
+    values: &Value,
+) -> Outcome {
     request.configs[0].config = values.to_string();
-    let mut report = DiffOutput::new(super::compare(ctx, &request).await?, None);
+    let mut report = DiffOutput::new(compare(ctx, &request).await?, None);
     report
         .problems
         .retain(|problem| problem.code == Code::CONFIG_FIELD_UNKNOWN);
@@ -99,21 +98,22 @@ async fn check_names(ctx: &CommandContext, mut request: ConfigsRequest, values: 
     }
 }
 
-fn remove(values: &mut Value, path: &str) {
+fn remove_field(values: &mut Value, path: &str) {
     let Value::Object(fields) = values else {
         return;
     };
     match path.split_once('.') {
         None => drop(fields.shift_remove(path)),
-        Some((record, rest)) => fields
-            .get_mut(record)
-            .into_iter()
-            .for_each(|inner| remove(inner, rest)),
+        Some((record, rest)) => {
+            if let Some(inner) = fields.get_mut(record) {
+                remove_field(inner, rest);
+            }
+        }
     }
 }
 
 /// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor missing.
-fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
+fn set_field<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a str> {
     if values.is_null() {
         *values = Value::Object(Map::new());
     }
@@ -125,39 +125,35 @@ fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a s
     };
     match rest {
         None => drop(fields.insert(part.to_owned(), new)),
-        Some(rest) => insert(fields.entry(part).or_insert(Value::Null), rest, new)?,
+        Some(rest) => set_field(fields.entry(part).or_insert(Value::Null), rest, new)?,
     }
     Ok(())
 }
 
-/// The configurations that the user names.
-async fn named(ctx: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
-    let found = configs(ctx, &args.group.group, false, None).await?;
-    let mut named = Vec::new();
-    for word in args
-        .ids
-        .iter()
-        .map(|word| word.strip_prefix("config/").unwrap_or(word))
-    {
-        let meant = |view: &&ConfigView| {
-            let config = view.config.as_ref();
-            config.is_some_and(|c| is_meant(c, word) && c.plugin != word)
-        };
-        named.push(
-            found
-                .iter()
-                .find(meant)
-                .cloned()
-                .ok_or_else(|| not_found(word))?,
-        );
+/// Finds the configurations that the user names by id or instance name.
+async fn find_named_configs(
+    ctx: &CommandContext,
+    args: &ConfigIdsArgs,
+) -> Outcome<Vec<ConfigView>> {
+    let existing = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    let mut views = Vec::new();
+    for id in &args.ids {
+        let id = id.strip_prefix("config/").unwrap_or(id);
+        // The name of a plugin does not identify one configuration.
+        let view = existing.iter().find(|view| {
+            view.config
+                .as_ref()
+                .is_some_and(|config| has_name(config, id) && config.plugin != id)
+        });
+        views.push(view.cloned().ok_or_else(|| not_found_error(id))?);
     }
-    Ok(named)
+    Ok(views)
 }
 
 pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
-    let named = named(ctx, &args).await?;
-    if let Some(foreign) = named.iter().find(|view| !view.managed) {
-        let id = foreign
+    let views = find_named_configs(ctx, &args).await?;
+    if let Some(unmanaged) = views.iter().find(|view| !view.managed) {
+        let id = unmanaged
             .config
             .as_ref()
             .map(|c| c.id.as_str())
@@ -167,7 +163,7 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
             .hint(format!("first: kctl config adopt {id}"))
             .into());
     }
-    let ids = named
+    let ids = views
         .into_iter()
         .filter_map(|view| view.config)
         .map(|c| c.id);
@@ -176,19 +172,19 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    change(ctx, request, None, &args.flow, args.watch, None).await
+    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
-    let named = named(ctx, &args).await?;
-    let configs = named.into_iter().filter_map(|view| view.config).collect();
+    let views = find_named_configs(ctx, &args).await?;
+    let configs = views.into_iter().filter_map(|view| view.config).collect();
     let request = ConfigsRequest {
         group: args.group.group,
         configs,
         adopt: true,
         ..ConfigsRequest::default()
     };
-    change(ctx, request, None, &args.flow, args.watch, None).await
+    confirm_and_apply(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 #[cfg(test)]
@@ -200,12 +196,12 @@ mod tests {
     #[test]
     fn a_path_sets_one_field_and_keeps_the_others() {
         let mut values = json!({"minute": 5, "redis": {"port": 6379}});
-        insert(&mut values, "redis.host", json!("cache")).unwrap();
-        insert(&mut values, "hour", json!(9)).unwrap();
+        set_field(&mut values, "redis.host", json!("cache")).unwrap();
+        set_field(&mut values, "hour", json!(9)).unwrap();
         assert_eq!(
             values,
             json!({"minute": 5, "hour": 9, "redis": {"port": 6379, "host": "cache"}})
         );
-        assert_eq!(insert(&mut values, "minute.x", json!(1)), Err("x"));
+        assert_eq!(set_field(&mut values, "minute.x", json!(1)), Err("x"));
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Shorter values, such as `5` or `off`, occur everywhere by chance. They are masked only if a file uses them, and only in values.
-const DISTINCT: usize = 5;
+const MIN_DISTINCTIVE_LENGTH: usize = 5;
 
 /// The texts to mask.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -18,11 +18,11 @@ pub struct EnvValues(BTreeSet<String>);
 impl EnvValues {
     /// The values that files use, and those of the other variables: Kong can have them from an earlier file.
     pub fn new(used: impl IntoIterator<Item = String>) -> Self {
-        let set =
+        let deck_variables =
             std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"DECK_"));
-        let others = set
+        let others = deck_variables
             .filter_map(|(_, value)| value.into_string().ok())
-            .filter(|value| value.len() >= DISTINCT);
+            .filter(|value| value.len() >= MIN_DISTINCTIVE_LENGTH);
 
         let mut values = Self::default();
         for value in used.into_iter().chain(others) {
@@ -39,6 +39,7 @@ impl EnvValues {
         values
     }
 
+    /// Adds every scalar inside `value`.
     fn add(&mut self, value: &Value) {
         match value {
             Value::Null => {}
@@ -54,54 +55,55 @@ impl EnvValues {
             return;
         }
         for problem in &mut comparison.problems {
-            problem.message = self.hide(&problem.message);
+            problem.message = self.mask_text(&problem.message);
         }
 
         for change in &mut comparison.changes {
-            change.scope = self.hide(&change.scope);
-            change.instance_name = self.hide(&change.instance_name);
+            change.scope = self.mask_text(&change.scope);
+            change.instance_name = self.mask_text(&change.instance_name);
             for field in &mut change.fields {
-                let [old, new] = [&field.old, &field.new]
-                    .map(|json| serde_json::from_str(json).unwrap_or_default());
-                let mut old = self.masked(&old);
-                let masked = self.masked(&new);
-                // The former value came from the variable too.
-                if masked != new {
-                    mask(&mut old);
+                let old = serde_json::from_str(&field.old).unwrap_or_default();
+                let new = serde_json::from_str(&field.new).unwrap_or_default();
+                let mut masked_old = self.mask_json(&old);
+                let masked_new = self.mask_json(&new);
+                // If the new value comes from a variable, the old one did too.
+                if masked_new != new {
+                    mask(&mut masked_old);
                 }
-                (field.old, field.new) = (old.to_string(), masked.to_string());
-                field.path = self.hide(&field.path);
+                field.old = masked_old.to_string();
+                field.new = masked_new.to_string();
+                field.path = self.mask_text(&field.path);
             }
         }
     }
 
-    /// For a message.
-    pub fn hide(&self, text: &str) -> String {
-        self.scrub(text, DISTINCT)
+    /// Masks the values in a message or a name, except the short ones.
+    pub fn mask_text(&self, text: &str) -> String {
+        self.replace_values(text, MIN_DISTINCTIVE_LENGTH)
     }
 
-    fn masked(&self, value: &Value) -> Value {
+    fn mask_json(&self, value: &Value) -> Value {
         match value {
-            Value::Array(list) => list.iter().map(|inner| self.masked(inner)).collect(),
+            Value::Array(list) => list.iter().map(|inner| self.mask_json(inner)).collect(),
             Value::Object(map) => map
                 .iter()
-                .map(|(key, inner)| (self.hide(key), self.masked(inner)))
+                .map(|(key, inner)| (self.mask_text(key), self.mask_json(inner)))
                 .collect(),
-            Value::String(text) => self.scrub(text, 1).into(),
+            Value::String(text) => self.replace_values(text, 1).into(),
             other if self.0.contains(&other.to_string()) => MASK.into(),
             other => other.clone(),
         }
     }
 
-    fn scrub(&self, text: &str, shortest: usize) -> String {
-        let mut found: Vec<_> = self
+    fn replace_values(&self, text: &str, min_length: usize) -> String {
+        let mut matches: Vec<_> = self
             .0
             .iter()
-            .filter(|value| value.len() >= shortest && text.contains(*value))
+            .filter(|value| value.len() >= min_length && text.contains(*value))
             .collect();
         // One value can contain another.
-        found.sort_by_key(|value| std::cmp::Reverse(value.len()));
-        found
+        matches.sort_by_key(|value| std::cmp::Reverse(value.len()));
+        matches
             .into_iter()
             .fold(text.to_owned(), |text, value| text.replace(value, MASK))
     }
@@ -136,7 +138,7 @@ mod tests {
             ("", json!("text"), json!("text")),
         ] {
             assert_eq!(
-                EnvValues::new([variable.to_owned()]).masked(&value),
+                EnvValues::new([variable.to_owned()]).mask_json(&value),
                 masked,
                 "{variable}"
             );

@@ -16,13 +16,17 @@ use crate::cli::FilesArgs;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
+/// The decK files of one command, merged.
 #[derive(Clone, Default)]
 pub struct Files {
     pub request: ConfigsRequest,
+    /// How many entities of each other kind (services, routes, …) the files have.
     pub left_alone: BTreeMap<String, usize>,
+    /// The plugins that the files ask for with `_kctl`.
     pub plugins: Vec<PluginRequirement>,
-    /// What problems in these files mean for the cluster, as a line of text.
+    /// The line to print after problems. It says what the command has changed so far.
     pub outcome: &'static str,
+    /// The configurations of `request`, in the same order, with their places in the files.
     pub entries: Vec<LocatedEntry>,
     pub env_values: EnvValues,
     pub show_env_values: bool,
@@ -39,35 +43,33 @@ impl Files {
         if args.files.is_empty() {
             return Ok(Self::default());
         }
-        let mut read = Vec::new();
-        for given in &args.files {
-            let unreadable =
-                |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
-            for path in files_of(given).map_err(|error| unreadable(given, error))? {
-                read.push((
-                    path.display().to_string(),
-                    bytes(&path).map_err(|error| unreadable(&path, error))?,
-                ));
-            }
-        }
-
-        let sources: Vec<_> = read
+        let contents = read_all(&args.files)?;
+        let sources: Vec<_> = contents
             .iter()
             .map(|(name, bytes)| Source { name, bytes })
             .collect();
-        let used = RefCell::new(BTreeSet::new());
+
+        // Record the values that the files take from the environment, to mask them later.
+        let used_values = RefCell::new(BTreeSet::new());
         let env = |name: &str| {
             std::env::var(name)
                 .ok()
-                .inspect(|value| used.borrow_mut().extend([value.clone()]))
+                .inspect(|value| used_values.borrow_mut().extend([value.clone()]))
         };
-        let found = deck::read(&sources, &env).map_err(|problems| {
+        let document = deck::read(&sources, &env).map_err(|problems| {
             DiffOutput::of_problems(problems.into_iter().map(ProblemOutput::from).collect())
         })?;
-        if let Some(conflict) = found.prune_conflict.filter(|_| args.prune) {
+
+        if args.prune
+            && let Some(conflict) = document.prune_conflict
+        {
             return Err(DiffOutput::of_problems(vec![conflict.into()]));
         }
-        if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
+        if let Some(workspace) = document
+            .workspace
+            .as_ref()
+            .filter(|name| *name != "default")
+        {
             let file = sources
                 .first()
                 .map(|source| source.name.to_owned())
@@ -85,36 +87,32 @@ impl Files {
                 hint: "use decK for other workspaces".into(),
             }]));
         }
+
         let request = ConfigsRequest {
             group: args.group.group.clone(),
-            configs: found
+            configs: document
                 .entries
                 .iter()
                 .map(|located| message(&located.entry))
                 .collect(),
             delete: Vec::new(),
             prune: args.prune,
-            prune_tags: found.select_tags.into_iter().collect(),
+            prune_tags: document.select_tags.into_iter().collect(),
             adopt: args.adopt,
         };
-        let left_alone = found.left_alone;
-        let plugins = found.plugins;
-        let entries = found.entries;
-        let env_values = EnvValues::new(used.take());
-        let show_env_values = args.show_env_values;
         Ok(Self {
             request,
-            left_alone,
-            plugins,
+            left_alone: document.left_alone,
+            plugins: document.plugins,
             outcome: UNCHANGED,
-            entries,
-            env_values,
-            show_env_values,
+            entries: document.entries,
+            env_values: EnvValues::new(used_values.take()),
+            show_env_values: args.show_env_values,
         })
     }
 
     /// The request with only the configurations of some plugins.
-    pub fn only(&self, is_meant: impl Fn(&str) -> bool) -> Self {
+    pub fn filter_by_plugin(&self, keeps_plugin: impl Fn(&str) -> bool) -> Self {
         let mut files = Self {
             plugins: Vec::new(),
             ..self.clone()
@@ -122,10 +120,10 @@ impl Files {
         files
             .request
             .configs
-            .retain(|config| is_meant(&config.plugin));
+            .retain(|config| keeps_plugin(&config.plugin));
         files
             .entries
-            .retain(|located| is_meant(&located.entry.name));
+            .retain(|located| keeps_plugin(&located.entry.name));
         files
     }
 
@@ -137,29 +135,43 @@ impl Files {
     }
 }
 
+/// Returns the name and content of every file in or below `paths`.
+fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Box<DiffOutput>> {
+    let read_error =
+        |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
+    let mut contents = Vec::new();
+    for root in paths {
+        for path in list_files(root).map_err(|error| read_error(root, error))? {
+            let content = read_file_or_stdin(&path).map_err(|error| read_error(&path, error))?;
+            contents.push((path.display().to_string(), content));
+        }
+    }
+    Ok(contents)
+}
+
 /// The path itself, or all YAML and JSON files below a directory.
-fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
-    if given == Path::new("-") || !given.is_dir() {
-        return Ok(vec![given.to_owned()]);
+fn list_files(root: &Path) -> io::Result<Vec<PathBuf>> {
+    if root == Path::new("-") || !root.is_dir() {
+        return Ok(vec![root.to_owned()]);
     }
 
-    let mut open = BTreeSet::from([given.to_owned()]);
-    let mut seen = BTreeSet::new();
+    let mut pending_paths = BTreeSet::from([root.to_owned()]);
+    let mut visited_paths = BTreeSet::new();
     let mut files = Vec::new();
-    while let Some(path) = open.pop_first() {
+    while let Some(path) = pending_paths.pop_first() {
         let extension = path.extension().unwrap_or_default();
         let is_config = ["yaml", "yml", "json"]
             .iter()
             .any(|known| extension.eq_ignore_ascii_case(known));
         // Links can lead in a circle, or to one file twice as in a mounted ConfigMap.
         if !(is_config || path.is_dir())
-            || !seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
+            || !visited_paths.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
         {
             continue;
         }
         if path.is_dir() {
             for entry in path.read_dir()? {
-                open.insert(entry?.path());
+                pending_paths.insert(entry?.path());
             }
         } else {
             files.push(path);
@@ -175,7 +187,7 @@ fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
     }
 }
 
-fn bytes(path: &Path) -> io::Result<Vec<u8>> {
+fn read_file_or_stdin(path: &Path) -> io::Result<Vec<u8>> {
     if path != Path::new("-") {
         return std::fs::read(path);
     }

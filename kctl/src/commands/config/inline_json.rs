@@ -1,26 +1,29 @@
-//! Messages in which some fields hold JSON as text. Scripts get the JSON itself.
+//! Serializes protobuf messages for `-o json`. Some of their string fields hold JSON text, which
+//! scripts get as nested JSON instead.
 
 use serde::Serialize;
 use serde_json::Value;
 
-/// Fields that are JSON text wherever they are text at all.
-const FOLDED: [&str; 4] = ["config", "ordering", "old", "new"];
+/// A string field with one of these names always holds JSON text.
+const JSON_TEXT_FIELDS: [&str; 4] = ["config", "ordering", "old", "new"];
 
 pub fn inline_json(message: &impl Serialize) -> Value {
     let mut value = serde_json::to_value(message).unwrap_or_default();
-    unfold(&mut value);
+    parse_json_fields(&mut value);
     value
 }
 
-fn unfold(value: &mut Value) {
+fn parse_json_fields(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(unfold),
+        Value::Array(items) => items.iter_mut().for_each(parse_json_fields),
         Value::Object(fields) => {
             for (name, field) in fields {
-                match field.as_str().filter(|_| FOLDED.contains(&name.as_str())) {
-                    // What is inside belongs to the user, and stays as it is.
-                    Some(text) => *field = serde_json::from_str(text).unwrap_or_default(),
-                    None => unfold(field),
+                match field.as_str() {
+                    // Do not descend: the user's own fields may have these names too.
+                    Some(text) if JSON_TEXT_FIELDS.contains(&name.as_str()) => {
+                        *field = serde_json::from_str(text).unwrap_or_default()
+                    }
+                    _ => parse_json_fields(field),
                 }
             }
         }

@@ -1,4 +1,7 @@
-//! Saved plans: a request with the fingerprint of the state that it was compared with.
+//! The plan file that `kctl diff --plan-out` writes and `kctl apply --plan` reads.
+//!
+//! It holds the request and a fingerprint of Kong's state, so that `apply` can reject it if Kong
+//! has changed since.
 
 use std::path::Path;
 
@@ -7,12 +10,12 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigComparison, ConfigsRequest};
 use serde::{Deserialize, Serialize};
 
-use super::Files;
 use super::environment::EnvValues;
+use super::files::Files;
 use crate::fail::Outcome;
 use crate::file;
 
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SavedPlan {
@@ -20,7 +23,7 @@ pub struct SavedPlan {
     kctl_plan: u32,
     pub fingerprint: String,
     pub request: ConfigsRequest,
-    /// The variables may not be set where the plan is applied.
+    /// The values to mask. They are saved because the variables may not be set for `apply`.
     #[serde(default)]
     pub env_values: EnvValues,
 }
@@ -28,12 +31,12 @@ pub struct SavedPlan {
 /// Only the user can read the file, because it has the secret values of the request.
 pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcome {
     let plan = SavedPlan {
-        kctl_plan: FORMAT,
+        kctl_plan: FORMAT_VERSION,
         fingerprint: comparison.fingerprint.clone(),
         request: files.request.clone(),
         env_values: files.env_values.clone(),
     };
-    let failed = |error: std::io::Error| {
+    let write_error = |error: std::io::Error| {
         Fault::new(
             Code::CONFIG_PLAN_INVALID,
             format!("cannot write {}: {error}", path.display()),
@@ -42,7 +45,7 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
     };
     let text =
         serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    Ok(file::create(path, 0o600, &text).map_err(failed)?)
+    Ok(file::create(path, 0o600, &text).map_err(write_error)?)
 }
 
 /// # Errors
@@ -58,7 +61,7 @@ pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
     let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =
         serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
-    if plan.kctl_plan == FORMAT {
+    if plan.kctl_plan == FORMAT_VERSION {
         Ok(plan)
     } else {
         Err(invalid("another version of kctl wrote it".into()))

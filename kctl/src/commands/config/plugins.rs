@@ -1,4 +1,7 @@
-//! The plugins that a file asks for with `_kctl`: which of them are missing, and their installation.
+//! Installs the plugins that a decK file asks for under `_kctl`, before their configurations.
+//!
+//! An entry there has a name, and may have a version and a source. The entries that the group does
+//! not satisfy are sorted into requests, which are then resolved as by `kctl plugin install`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -42,11 +45,17 @@ impl Install {
     }
 }
 
+/// Entries that are fetched and resolved together.
+struct EntryBatch<'a> {
+    entries: Vec<&'a PluginRequirement>,
+    request: Request,
+}
+
 /// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed for [`install`].
 ///
 /// # Errors
 /// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks for.
-pub async fn missing(
+pub async fn resolve_missing(
     ctx: &CommandContext,
     files: &Files,
     servers: &ServerArgs,
@@ -64,37 +73,27 @@ pub async fn missing(
         kong: None,
         may_ask: false,
     };
-    for (entries, request) in requests(files, &installed, &servers.rocks_servers).await? {
+    let batches = batch_missing_entries(files, &installed, &servers.rocks_servers).await?;
+    for EntryBatch { entries, request } in batches {
         for plugin in resolve(request, &destination, None).await? {
             let package = &plugin.loaded.package;
-            let by_rock = |wanted: &&&PluginRequirement| {
-                package
-                    .origin
-                    .iter()
-                    .any(|origin| Requirement::any(&wanted.name).accepts(&origin.rock))
-            };
-            let by_name = entries
-                .iter()
-                .find(|wanted| wanted.name == package.plugin.as_str());
-            let wanted = by_name
-                .or_else(|| entries.iter().find(by_rock))
-                .unwrap_or(&entries[0]);
-            check_version(wanted, package)?;
+            let entry = find_entry(&entries, package);
+            check_version(entry, package)?;
 
             // A file may name a rock whose plugin was first installed from a path.
-            let before = find_installed(&installed, package.plugin.as_str());
-            if before.is_some_and(|before| before.digest == package.digest().to_string())
-                && find_installed(&installed, &wanted.name).is_none()
+            let current = find_installed(&installed, package.plugin.as_str());
+            if current.is_some_and(|current| current.digest == package.digest().to_string())
+                && find_installed(&installed, &entry.name).is_none()
             {
                 continue;
             }
             installs.push(Install {
                 plugin: package.plugin.to_string(),
-                from: before
-                    .map(|before| before.version.clone())
+                from: current
+                    .map(|current| current.version.clone())
                     .unwrap_or_default(),
                 to: package.version.clone(),
-                allow_downgrade: wanted.version.is_some(),
+                allow_downgrade: entry.version.is_some(),
             });
             resolved.push(plugin);
         }
@@ -102,145 +101,173 @@ pub async fn missing(
     Ok((installs, resolved))
 }
 
-/// The requests for the entries that the group does not satisfy. Plugins may share libraries, so one request has all entries whose
-/// dependencies kctl resolves. A source that may be a bundle needs its own.
-async fn requests<'a>(
+/// Finds the entry that asked for `package`, by the name of the plugin or of its rock.
+fn find_entry<'a>(entries: &[&'a PluginRequirement], package: &Package) -> &'a PluginRequirement {
+    let by_name = entries
+        .iter()
+        .find(|entry| entry.name == package.plugin.as_str());
+    let by_rock = package.origin.as_ref().and_then(|origin| {
+        entries
+            .iter()
+            .find(|entry| Requirement::any(&entry.name).accepts(&origin.rock))
+    });
+    by_name.or(by_rock).unwrap_or(&entries[0])
+}
+
+/// Builds the requests for the entries that the group does not satisfy. Plugins may share
+/// libraries, so as many entries as possible share one request.
+async fn batch_missing_entries<'a>(
     files: &'a Files,
     installed: &[PluginView],
     servers: &[String],
-) -> Outcome<Vec<(Vec<&'a PluginRequirement>, Request)>> {
+) -> Outcome<Vec<EntryBatch<'a>>> {
     let options = Options {
         servers: servers.to_vec(),
         ..Options::default()
     };
-    let empty = || (Vec::new(), Request::new(options.clone(), Vec::new()));
-    let mut requests = Vec::new();
-    let mut shared = None;
-    let mut rocks = BTreeMap::new();
-    for wanted in &files.plugins {
-        let present = find_installed(installed, &wanted.name);
-        if present
-            .is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref()))
+    let mut batches = Vec::new();
+    let mut shared_index = None;
+    let mut shared_rocks = BTreeMap::new();
+    for entry in &files.plugins {
+        let installed_plugin = find_installed(installed, &entry.name);
+        if installed_plugin
+            .is_some_and(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()))
         {
             continue;
         }
 
-        let found = match wanted.source {
+        let found_rock = match entry.source {
             Some(_) => None,
-            None => Some(rock_of(wanted, present, servers).await?),
+            None => Some(find_rock(entry, installed_plugin, servers).await?),
         };
-        let reference = reference_of(wanted, found.as_ref())?;
-        let is_shared = match &reference {
-            // A request has one version of each rock.
-            Reference::Rock(rock) => {
-                *rocks
-                    .entry(rock.name.clone())
-                    .or_insert_with(|| rock.clone())
-                    == *rock
-            }
-            Reference::Path(path) => {
-                (path.is_dir()
-                    || path
-                        .extension()
-                        .is_some_and(|e| e == "rock" || e == "rockspec"))
-                    && Servers::open(servers, &Terminal)?.is_named()
-            }
-            Reference::Url(_) => false,
-        };
-        let at = if is_shared {
-            *shared.get_or_insert(requests.len())
-        } else {
-            requests.len()
-        };
-        if at == requests.len() {
-            requests.push(empty());
-        }
+        let reference = build_reference(entry, found_rock.as_ref())?;
 
-        let (entries, request) = &mut requests[at];
-        let is_named_by_rock =
-            matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
-        let name = Some(wanted.name.clone()).filter(|_| !is_named_by_rock);
-        request.add(
-            reference,
-            Some(PluginChoice {
-                name,
-                ..PluginChoice::default()
-            }),
-        );
-        found
-            .filter(|_| present.is_some())
-            .into_iter()
-            .for_each(|origin| request.add_origin(origin));
-        entries.push(wanted);
+        let index = if joins_shared_request(&reference, &mut shared_rocks, servers)? {
+            *shared_index.get_or_insert(batches.len())
+        } else {
+            batches.len()
+        };
+        if index == batches.len() {
+            batches.push(EntryBatch {
+                entries: Vec::new(),
+                request: Request::new(options.clone(), Vec::new()),
+            });
+        }
+        let batch = &mut batches[index];
+
+        let name = match &reference {
+            // The entry has the name of the rock, whose plugin may have another.
+            Reference::Rock(rock) if rock.name == entry.name => None,
+            _ => Some(entry.name.clone()),
+        };
+        let choice = PluginChoice {
+            name,
+            ..PluginChoice::default()
+        };
+        batch.request.add(reference, Some(choice));
+        if installed_plugin.is_some()
+            && let Some(origin) = found_rock
+        {
+            batch.request.add_origin(origin);
+        }
+        batch.entries.push(entry);
     }
-    Ok(requests)
+    Ok(batches)
+}
+
+/// Whether kctl resolves the dependencies of this source together with those of the others. A
+/// source that may be a bundle needs its own request. Records a shared rock in `shared_rocks`.
+fn joins_shared_request(
+    reference: &Reference,
+    shared_rocks: &mut BTreeMap<String, Requirement>,
+    servers: &[String],
+) -> Outcome<bool> {
+    match reference {
+        // A request has one version of each rock.
+        Reference::Rock(rock) => {
+            let first = shared_rocks
+                .entry(rock.name.clone())
+                .or_insert_with(|| rock.clone());
+            Ok(first == rock)
+        }
+        Reference::Path(path) => {
+            let is_no_bundle = path.is_dir()
+                || path
+                    .extension()
+                    .is_some_and(|e| e == "rock" || e == "rockspec");
+            Ok(is_no_bundle && Servers::open(servers, &Terminal)?.is_named())
+        }
+        Reference::Url(_) => Ok(false),
+    }
 }
 
 /// Whether a release has the version that the file asks for. Without a revision, that is any revision of a rock.
-fn has_version(wanted: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
-    let Some(wanted) = &wanted.version else {
+fn has_version(entry: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
+    let Some(wanted_version) = &entry.version else {
         return true;
     };
-    let rock = origin.and_then(|origin| RockVersion::parse(&origin.version));
-    wanted == version
-        || rock
-            .zip(RockVersion::parse(wanted))
-            .is_some_and(|(rock, wanted)| rock.equals(&wanted))
+    if wanted_version == version {
+        return true;
+    }
+    let rock_version = origin.and_then(|origin| RockVersion::parse(&origin.version));
+    match (rock_version, RockVersion::parse(wanted_version)) {
+        (Some(rock_version), Some(wanted_version)) => rock_version.equals(&wanted_version),
+        _ => false,
+    }
 }
 
-fn check_version(wanted: &PluginRequirement, package: &Package) -> Result<(), Fault> {
+fn check_version(entry: &PluginRequirement, package: &Package) -> Result<(), Fault> {
     let found = &package.version;
-    let differs = !has_version(wanted, found, package.origin.as_ref());
-    let Some(version) = wanted.version.as_ref().filter(|_| differs) else {
+    if has_version(entry, found, package.origin.as_ref()) {
         return Ok(());
-    };
+    }
+    let version = entry.version.as_deref().unwrap_or_default();
     let message = format!(
         "{}: the source of {} has version {found}, not {version}",
-        wanted.place, wanted.name
+        entry.place, entry.name
     );
     Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
-/// `found`: the rock of an entry without a source.
-fn reference_of(wanted: &PluginRequirement, found: Option<&RockOrigin>) -> Outcome<Reference> {
-    let directory = Path::new(&wanted.place.file)
+/// Says where to fetch an entry from: its source, relative to its file, else the rock in `found`.
+fn build_reference(entry: &PluginRequirement, found: Option<&RockOrigin>) -> Outcome<Reference> {
+    let directory = Path::new(&entry.place.file)
         .parent()
         .unwrap_or(Path::new(""));
     let reference = match found {
         Some(found) => Reference::Rock(Requirement::any(&found.rock)),
         None => Reference::parse(
-            Path::new(wanted.source.as_deref().unwrap_or_default()),
+            Path::new(entry.source.as_deref().unwrap_or_default()),
             directory,
         )?,
     };
-    Ok(
-        match (
-            reference,
-            wanted.version.as_deref().and_then(RockVersion::parse),
-        ) {
-            (Reference::Rock(rock), Some(version)) if rock.is_any() => {
-                Reference::Rock(Requirement::exactly(&rock.full_name(), version))
-            }
-            (reference, _) => reference,
-        },
-    )
+    if let Reference::Rock(rock) = &reference
+        && rock.is_any()
+        && let Some(version) = entry.version.as_deref().and_then(RockVersion::parse)
+    {
+        return Ok(Reference::Rock(Requirement::exactly(
+            &rock.full_name(),
+            version,
+        )));
+    }
+    Ok(reference)
 }
 
 /// The rock of an entry without a source: that of the installed plugin, else one with a usual name.
-async fn rock_of(
-    wanted: &PluginRequirement,
-    present: Option<&PluginView>,
+async fn find_rock(
+    entry: &PluginRequirement,
+    installed_plugin: Option<&PluginView>,
     servers: &[String],
 ) -> Outcome<RockOrigin> {
-    if let Some(origin) = present.and_then(|plugin| plugin.origin.clone()) {
+    if let Some(origin) = installed_plugin.and_then(|plugin| plugin.origin.clone()) {
         return Ok(origin);
     }
     let found = Servers::open(servers, &Terminal)?
-        .rock_for_plugin(&wanted.name, present.is_some())
+        .rock_for_plugin(&entry.name, installed_plugin.is_some())
         .await?;
     found.ok_or_else(|| {
         let message =
-            format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);
+            format!("{}: {} is not installed, and the file names no source", entry.place, entry.name);
         let hint =
             "add `source` with a path, a URL or the name of a rock; or name its server with --rocks-server";
         Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message).hint(hint).into()

@@ -1,4 +1,5 @@
-//! Differences and problems as people and scripts read them.
+//! The output of `kctl diff`, `kctl apply` and the `kctl config` commands that change something:
+//! either the differences between a request and Kong, or the problems of the request.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,14 @@ use kctl_kong_config::deck::{DeckProblem, FilePosition};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigRevisionView};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigProblem, ConfigRevisionView};
 use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
 use super::inline_json::inline_json;
 use super::plugins::Install;
+use crate::cli::Format;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::format_location;
@@ -37,11 +39,12 @@ pub struct DiffOutput {
     /// That revision after its watch on traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<ConfigRevisionView>,
-    /// What the problems mean for the cluster, as a line of text.
+    /// The line to print after problems: [`UNCHANGED`], [`ONLY_INSTALLED`] or nothing.
     #[serde(skip)]
     pub outcome: &'static str,
+    /// The values of environment variables that the output must not show.
     #[serde(skip)]
-    pub hidden: EnvValues,
+    pub masked_values: EnvValues,
 }
 
 pub const UNCHANGED: &str = "nothing was changed\n";
@@ -58,35 +61,22 @@ pub struct ProblemOutput {
 }
 
 impl From<DeckProblem> for ProblemOutput {
-    fn from(
-        DeckProblem {
-            code,
-            message,
-            place,
-            hint,
-        }: DeckProblem,
-    ) -> Self {
+    fn from(problem: DeckProblem) -> Self {
         Self {
-            code,
-            message,
-            place,
-            hint,
+            code: problem.code,
+            message: problem.message,
+            place: problem.place,
+            hint: problem.hint,
         }
     }
 }
 
 impl From<Fault> for ProblemOutput {
-    fn from(
-        Fault {
-            code,
-            message,
-            hint,
-        }: Fault,
-    ) -> Self {
+    fn from(fault: Fault) -> Self {
         Self {
-            code,
-            message,
-            hint,
+            code: fault.code,
+            message: fault.message,
+            hint: fault.hint,
             place: FilePosition::default(),
         }
     }
@@ -94,34 +84,18 @@ impl From<Fault> for ProblemOutput {
 
 impl DiffOutput {
     pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
-        let hidden = match files {
+        let masked_values = match files {
             Some(files) if files.show_env_values => EnvValues::default(),
             Some(files) => files.env_values.clone(),
             None => EnvValues::new([]),
         };
-        hidden.mask(&mut comparison);
+        masked_values.mask(&mut comparison);
 
-        let problems = comparison.problems.into_iter().map(|p| {
-            let place = p.index.and_then(|index| files?.place(index, &p.path));
-            let other = p.other.and_then(|other| files?.place(other, ""));
-            let other = other
-                .map(|place| format!("; see {}:{}", place.file, place.line))
-                .unwrap_or_default();
-            let place = place.unwrap_or(FilePosition {
-                file: String::new(),
-                line: 0,
-                path: p.path,
-            });
-            let code = Code::parse(&p.code);
-            let hint = code.todo().to_owned();
-            ProblemOutput {
-                code,
-                message: p.message + &other,
-                place,
-                hint,
-            }
-        });
-        let mut problems: Vec<_> = problems.collect();
+        let mut problems: Vec<_> = comparison
+            .problems
+            .into_iter()
+            .map(|problem| ProblemOutput::locate(problem, files))
+            .collect();
         problems.sort_by(|a, b| (&a.place.file, a.place.line).cmp(&(&b.place.file, b.place.line)));
         Self {
             problems,
@@ -130,7 +104,7 @@ impl DiffOutput {
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
-            hidden,
+            masked_values,
             ..Self::default()
         }
     }
@@ -176,21 +150,20 @@ impl DiffOutput {
         }
 
         let mut text: String = self.installs.iter().map(Install::text).collect();
-        text.extend(self.changes.iter().map(change_text));
+        text.extend(self.changes.iter().map(describe_change));
 
         if self.changes.is_empty() && !self.installs.is_empty() {
             text += "plugins to install";
         } else if self.changes.is_empty() {
             text += "no differences";
         } else {
-            let count = |action: Action| self.changes.iter().filter(|c| c.action == action).count();
-            let counts = [Action::Create, Action::Update, Action::Delete]
-                .map(|action| (count(action), action));
-            let counts: Vec<_> = counts
-                .iter()
-                .filter(|(n, _)| *n > 0)
-                .map(|(n, action)| format!("{n} to {action}"))
-                .collect();
+            let mut counts = Vec::new();
+            for action in [Action::Create, Action::Update, Action::Delete] {
+                let count = self.changes.iter().filter(|c| c.action == action).count();
+                if count > 0 {
+                    counts.push(format!("{count} to {action}"));
+                }
+            }
             text += &counts.join(", ");
         }
         text += &format!("; {} as in Kong\n", self.unchanged);
@@ -213,6 +186,30 @@ impl DiffOutput {
 }
 
 impl ProblemOutput {
+    /// Adds the file and line. The leader names a configuration only by its index in the request.
+    fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
+        let mut message = problem.message;
+        if let Some(other) = problem.other.and_then(|index| files?.place(index, "")) {
+            message += &format!("; see {}:{}", other.file, other.line);
+        }
+        let place = problem
+            .index
+            .and_then(|index| files?.place(index, &problem.path))
+            .unwrap_or(FilePosition {
+                file: String::new(),
+                line: 0,
+                path: problem.path,
+            });
+        let code = Code::parse(&problem.code);
+        let hint = code.todo().to_owned();
+        Self {
+            code,
+            message,
+            place,
+            hint,
+        }
+    }
+
     fn text(&self) -> String {
         let FilePosition { file, line, path } = &self.place;
         let place = format_location(file, *line);
@@ -228,7 +225,7 @@ impl ProblemOutput {
     }
 }
 
-fn change_text(change: &ConfigChange) -> String {
+fn describe_change(change: &ConfigChange) -> String {
     let sign = match Action::parse(&change.action) {
         Some(Action::Create) => '+',
         Some(Action::Delete) => '-',
@@ -243,4 +240,20 @@ fn change_text(change: &ConfigChange) -> String {
         };
     }
     text
+}
+
+/// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
+fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcome {
+    let is_for_scripts = !matches!(
+        ctx.printer.format,
+        Format::Table | Format::Wide | Format::Name
+    );
+    if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
+        && is_for_scripts
+    {
+        let report = DiffOutput::of_problems(vec![fault.clone().into()]);
+        ctx.printer
+            .one(&inline_json(&report), "config", String::new)?;
+    }
+    outcome
 }

@@ -1,4 +1,4 @@
-//! `kctl config list | get | export`.
+//! `kctl config list | get | export`: prints plugin configurations, as a table or as a decK file.
 
 use kctl_control_plane::plugin_config::entry;
 use kctl_kong_config::deck;
@@ -14,42 +14,59 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, build_table, with_symbol};
 
-pub async fn configs(
+/// Whether the leader sends the values of secret fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Secrets {
+    Masked,
+    Shown,
+}
+
+impl Secrets {
+    fn from_flag(with_secrets: bool) -> Self {
+        if with_secrets {
+            Self::Shown
+        } else {
+            Self::Masked
+        }
+    }
+}
+
+/// Fetches all configurations of a group. With a `describe_scope`, the leader sets `effective_table` on those
+/// that apply to a request in that scope.
+pub async fn fetch_configs(
     ctx: &CommandContext,
     group: &str,
-    with_secrets: bool,
-    request: Option<ConfigScope>,
+    secrets: Secrets,
+    scope: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
     let request = ListConfigsRequest {
         group: group.to_owned(),
-        with_secrets,
-        request,
+        with_secrets: secrets == Secrets::Shown,
+        request: scope,
     };
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
 pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
-    let mut found = configs(ctx, &args.group.group, false, None).await?;
-    found.retain(|view| {
-        let plugin = view.config.as_ref().map(|c| &c.plugin);
-        (view.managed || !args.managed)
-            && args
-                .plugin
-                .as_ref()
-                .is_none_or(|wanted| plugin == Some(wanted))
-    });
-    print(ctx, &found, || table(&found))
+    let mut views = fetch_configs(ctx, &args.group.group, Secrets::Masked, None).await?;
+    if args.managed {
+        views.retain(|view| view.managed);
+    }
+    if let Some(plugin) = &args.plugin {
+        views.retain(|view| view.config.as_ref().is_some_and(|c| c.plugin == *plugin));
+    }
+    print(ctx, &views, || table(&views))
 }
 
 fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
-    let unfolded: Vec<_> = views.iter().map(inline_json).collect();
+    let output: Vec<_> = views.iter().map(inline_json).collect();
     let name = |view: &Value| {
         format!(
             "config/{}",
             view["config"]["id"].as_str().unwrap_or_default()
         )
     };
-    ctx.printer.many(&unfolded, name, |_| table())
+    ctx.printer.many(&output, name, |_| table())
 }
 
 fn table(views: &[ConfigView]) -> Table {
@@ -57,7 +74,7 @@ fn table(views: &[ConfigView]) -> Table {
         let config = view.config.clone().unwrap_or_default();
         vec![
             config.plugin.clone(),
-            scope(&config),
+            describe_scope(&config),
             config.instance_name,
             if config.enabled == Some(false) {
                 "no"
@@ -88,20 +105,20 @@ fn table(views: &[ConfigView]) -> Table {
     )
 }
 
-fn scope(config: &PluginConfig) -> String {
+fn describe_scope(config: &PluginConfig) -> String {
     entry(config)
         .map(|entry| entry.scope.describe())
         .unwrap_or_default()
 }
 
-/// Whether a user means this configuration by `word`: the plugin, the id or the instance name.
-pub fn is_meant(config: &PluginConfig, word: &str) -> bool {
+/// Whether `word` is the configuration's plugin, id or instance name.
+pub fn has_name(config: &PluginConfig, word: &str) -> bool {
     [&config.plugin, &config.id, &config.instance_name]
         .iter()
         .any(|name| *name == word)
 }
 
-pub fn not_found(word: &str) -> Fault {
+pub fn not_found_error(word: &str) -> Fault {
     Fault::new(
         Code::CONFIG_NOT_FOUND,
         format!("there is no plugin configuration {word}"),
@@ -109,29 +126,41 @@ pub fn not_found(word: &str) -> Fault {
     .hint("kctl config list")
 }
 
-pub fn scope_of(args: &ScopeArgs) -> ConfigScope {
-    let [service, route, consumer, consumer_group] = parts(args).map(Option::unwrap_or_default);
+pub fn parse_scope(args: &ScopeArgs) -> ConfigScope {
     ConfigScope {
-        service,
-        route,
-        consumer,
-        consumer_group,
+        service: args.service.clone().unwrap_or_default(),
+        route: args.route.clone().unwrap_or_default(),
+        consumer: args.consumer.clone().unwrap_or_default(),
+        consumer_group: args.consumer_group.clone().unwrap_or_default(),
     }
 }
 
-fn parts(args: &ScopeArgs) -> [Option<String>; 4] {
+/// The entities that a configuration applies to; a part that it does not have is empty.
+pub fn scope_parts(config: &PluginConfig) -> [&String; 4] {
     [
+        &config.service,
+        &config.route,
+        &config.consumer,
+        &config.consumer_group,
+    ]
+}
+
+/// Whether the configuration has every part of the scope that the command line names.
+fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
+    let filters = [
         &args.service,
         &args.route,
         &args.consumer,
         &args.consumer_group,
-    ]
-    .map(Clone::clone)
+    ];
+    filters
+        .iter()
+        .zip(scope_parts(config))
+        .all(|(filter, part)| filter.as_ref().is_none_or(|name| name == part))
 }
 
 pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
-    let wanted = parts(&args.scope);
-    let request = args.effective.then(|| scope_of(&args.scope));
+    let request = args.effective.then(|| parse_scope(&args.scope));
     if request == Some(ConfigScope::default()) {
         let hint = "kctl config get --effective --route NAME";
         return Err(CliError::usage(
@@ -141,44 +170,41 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
         ));
     }
 
-    let mut found = configs(ctx, &args.group.group, args.with_secrets, request).await?;
-    found.retain(|view| {
+    let secrets = Secrets::from_flag(args.with_secrets);
+    let mut views = fetch_configs(ctx, &args.group.group, secrets, request).await?;
+    views.retain(|view| {
         let config = view.config.clone().unwrap_or_default();
-        let scope = [
-            &config.service,
-            &config.route,
-            &config.consumer,
-            &config.consumer_group,
-        ];
-        let same = wanted
-            .iter()
-            .zip(scope)
-            .all(|(wanted, is)| wanted.as_ref().is_none_or(|w| w == is));
-        args.name
-            .as_ref()
-            .is_none_or(|word| is_meant(&config, word))
-            && if args.effective {
-                view.effective.is_some()
-            } else {
-                same
-            }
+        let is_in_scope = if args.effective {
+            view.effective.is_some()
+        } else {
+            matches_scope(&config, &args.scope)
+        };
+        is_in_scope
+            && args
+                .name
+                .as_ref()
+                .is_none_or(|word| has_name(&config, word))
     });
 
-    if let (true, Some(word)) = (found.is_empty(), &args.name) {
-        return Err(not_found(word).into());
+    if views.is_empty()
+        && let Some(word) = &args.name
+    {
+        return Err(not_found_error(word).into());
     }
 
     if !ctx.printer.is_table() {
-        return print(ctx, &found, Vec::new);
+        return print(ctx, &views, Vec::new);
     }
     if args.effective {
-        return ctx.printer.text(&ctx.printer.table(&effective(&found)));
+        return ctx
+            .printer
+            .text(&ctx.printer.table(&effective_table(&views)));
     }
-    ctx.printer.text(&deck_file(&found))
+    ctx.printer.text(&to_deck_file(&views))
 }
 
 /// The configurations as a decK file.
-fn deck_file(views: &[ConfigView]) -> String {
+fn to_deck_file(views: &[ConfigView]) -> String {
     let entries: Vec<_> = views
         .iter()
         .filter_map(|view| entry(view.config.as_ref()?).ok())
@@ -186,7 +212,7 @@ fn deck_file(views: &[ConfigView]) -> String {
     deck::write(&entries, &Default::default())
 }
 
-fn effective(views: &[ConfigView]) -> Table {
+fn effective_table(views: &[ConfigView]) -> Table {
     let row = |view: &ConfigView| {
         let config = view.config.clone().unwrap_or_default();
         let used = if view.effective == Some(true) {
@@ -197,7 +223,7 @@ fn effective(views: &[ConfigView]) -> Table {
         vec![
             config.plugin.clone(),
             used.into(),
-            scope(&config),
+            describe_scope(&config),
             config.id,
         ]
     };
@@ -208,9 +234,10 @@ fn effective(views: &[ConfigView]) -> Table {
 }
 
 pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
-    let mut found = configs(ctx, &args.group.group, args.with_secrets, None).await?;
-    found.retain(|view| view.managed || args.all);
-    let text = deck_file(&found);
+    let secrets = Secrets::from_flag(args.with_secrets);
+    let mut views = fetch_configs(ctx, &args.group.group, secrets, None).await?;
+    views.retain(|view| view.managed || args.all);
+    let text = to_deck_file(&views);
     if ctx.printer.is_table() {
         return ctx.printer.text(&text);
     }

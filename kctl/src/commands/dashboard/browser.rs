@@ -30,12 +30,12 @@ fn is_set(variable: &str) -> bool {
 
 /// Tries `$BROWSER`, then the desktop's launchers. Some of them return only when the browser ends.
 async fn launch(link: &str) -> bool {
-    let chosen = std::env::var_os("BROWSER").map(|program| {
+    let preferred_browser = std::env::var_os("BROWSER").map(|program| {
         let mut command = std::process::Command::new(program);
         command.arg(link);
         command
     });
-    for launcher in chosen.into_iter().chain(open::commands(link)) {
+    for launcher in preferred_browser.into_iter().chain(open::commands(link)) {
         let mut launcher = Command::from(launcher);
         // In a process group of its own, the browser survives Ctrl-C.
         launcher

@@ -16,12 +16,12 @@ use kctl_shared::proto::v1::MemberView;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
-use super::session::secret;
+use super::session::generate_secret;
 use crate::client::Client;
 use crate::query;
 
 /// How long a member may be silent, before its answer or within it. Idle event streams carry heartbeats more often.
-const SILENCE: Duration = Duration::from_secs(45);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Headers that concern one connection only.
 const HOP_BY_HOP: [HeaderName; 7] = [
@@ -45,8 +45,9 @@ impl Members {
     /// Asks the cluster for its members, and checks that one of them serves the dashboard.
     pub async fn find(client: Client) -> Result<Self, Fault> {
         let mut credentials = client.headers()?;
-        // Members derive the value of their forms from the token, so they need one even in a cluster without credentials.
-        if let Ok(random) = HeaderValue::try_from(format!("Bearer {}", secret())) {
+        // Members derive the CSRF value of their forms from the token, so they need a token even in
+        // a cluster without credentials.
+        if let Ok(random) = HeaderValue::try_from(format!("Bearer {}", generate_secret())) {
             credentials.entry(header::AUTHORIZATION).or_insert(random);
         }
         let members = Self {
@@ -68,19 +69,20 @@ impl Members {
 
     async fn refresh(&self) -> Result<(), Fault> {
         let cluster = query::get_cluster(&self.client).await?;
-        *self.urls() = urls(&self.client.context.endpoints, &cluster.members);
+        *self.urls() = list_dashboard_urls(&self.client.context.endpoints, &cluster.members);
         Ok(())
     }
 
     pub async fn forward(&self, head: &Parts, body: Bytes) -> Result<Response, Fault> {
-        let answer = self.try_each(head, &body).await;
+        let response = self.try_each(head, &body).await;
         // All members may have been replaced since the start.
-        if answer.is_err() && head.method != Method::POST && self.refresh().await.is_ok() {
+        if response.is_err() && head.method != Method::POST && self.refresh().await.is_ok() {
             return self.try_each(head, &body).await;
         }
-        answer
+        response
     }
 
+    /// Sends the request to one member after the other, until one answers.
     async fn try_each(&self, head: &Parts, body: &Bytes) -> Result<Response, Fault> {
         let urls = self.urls().clone();
         let mut failures = Vec::new();
@@ -97,12 +99,13 @@ impl Members {
             // A member may have acted on a form that it received, so only reads are repeated.
             let is_read = head.method != Method::POST;
             match exchange(io, self.request(&url, head, body)).await {
-                Ok(answer) if is_read && answer.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                    unavailable = Some(answer);
+                Ok(response) if is_read && response.status() == StatusCode::SERVICE_UNAVAILABLE => {
+                    unavailable = Some(response);
                 }
-                Ok(answer) => {
+                Ok(response) => {
+                    // Ask this member first next time.
                     self.urls().sort_by_key(|other| *other != url);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(why) if is_read => failures.push(format!("{url}: {why}")),
                 Err(why) => {
@@ -159,45 +162,52 @@ async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
         .await
         .map_err(|e| e.to_string())?;
     tokio::spawn(connection);
-    let answer = timeout(SILENCE, sender.send_request(request))
+    let response = timeout(IDLE_TIMEOUT, sender.send_request(request))
         .await
         .map_err(|_| "no answer in time")?;
-    let (mut head, body) = answer.map_err(|e| e.to_string())?.into_parts();
+    let (mut head, body) = response.map_err(|e| e.to_string())?.into_parts();
 
     for name in HOP_BY_HOP.into_iter().chain([header::SET_COOKIE]) {
         head.headers.remove(name);
     }
     // A machine that loses power closes no connection. Ending the stream makes the page reconnect, to another member.
-    let pieces = Body::new(body).into_data_stream().timeout(SILENCE);
-    let pieces = pieces.map(|piece| piece.map_err(axum::Error::new).and_then(|piece| piece));
-    Ok(Response::from_parts(head, Body::from_stream(pieces)))
+    let chunks = Body::new(body).into_data_stream().timeout(IDLE_TIMEOUT);
+    let chunks = chunks.map(|chunk| chunk.map_err(axum::Error::new).and_then(|chunk| chunk));
+    Ok(Response::from_parts(head, Body::from_stream(chunks)))
 }
 
-/// Where the dashboard may be, the likeliest address first.
+/// Lists the URLs at which the dashboard may be, the likeliest first.
 ///
-/// An endpoint that is no member's own address is a load balancer or a forwarded port, and the members' addresses may be
-/// out of reach. Its HTTP port is taken to be as far from its gRPC port as on the members.
-fn urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
+/// An endpoint that is not a member's own address is a load balancer or a forwarded port. It comes
+/// first, because the members themselves may be out of reach. kctl assumes that its HTTP port has
+/// the same offset from its gRPC port as on the members.
+fn list_dashboard_urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
     fn split(url: &str) -> Option<(&str, i32)> {
         let (host, port) = url.trim_end_matches('/').rsplit_once(':')?;
         Some((host, port.parse().ok()?))
     }
 
-    let distance = members
-        .iter()
-        .find_map(|member| Some(split(&member.http)?.1 - split(&member.address)?.1));
+    let port_offset = members.iter().find_map(|member| {
+        let (_, http_port) = split(&member.http)?;
+        let (_, grpc_port) = split(&member.address)?;
+        Some(http_port - grpc_port)
+    });
     let forwarded = endpoints
         .iter()
         .filter(|url| members.iter().all(|member| member.address != **url));
     let forwarded = forwarded.filter_map(|url| {
         let (host, port) = split(url)?;
-        Some(format!("{host}:{}", u16::try_from(port + distance?).ok()?))
+        Some(format!(
+            "{host}:{}",
+            u16::try_from(port + port_offset?).ok()?
+        ))
     });
 
     let mut members: Vec<_> = members
         .iter()
         .filter(|member| !member.http.is_empty())
         .collect();
+    // The leader first, unreachable members last.
     members.sort_by_key(|member| {
         (
             member.state != MemberState::Leader,
@@ -226,11 +236,14 @@ mod tests {
             member("m2", "follower"),
             member("m3", "leader"),
         ];
-        let own = ["https://m3:7102", "https://m2:7102", "https://m1:7102"];
+        let member_urls = ["https://m3:7102", "https://m2:7102", "https://m1:7102"];
 
-        assert_eq!(urls(&["https://m1:7101".into()], &members), own);
-        let forwarded = urls(&["https://127.0.0.1:17101".into()], &members);
+        assert_eq!(
+            list_dashboard_urls(&["https://m1:7101".into()], &members),
+            member_urls
+        );
+        let forwarded = list_dashboard_urls(&["https://127.0.0.1:17101".into()], &members);
         assert_eq!(forwarded[0], "https://127.0.0.1:17102");
-        assert_eq!(forwarded[1..], own);
+        assert_eq!(forwarded[1..], member_urls);
     }
 }

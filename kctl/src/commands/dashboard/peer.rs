@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 
 /// The state of an open connection in `/proc/net/tcp`. Closed ones are listed as root's.
 const ESTABLISHED: &str = "01";
+const UID_COLUMN: usize = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
@@ -26,12 +27,12 @@ impl Connected<IncomingStream<'_, TcpListener>> for Peer {
         };
         // The kernel may skip a line if the table changes during the read.
         Self {
-            uid: owner(from, to).or_else(|| owner(from, to)),
+            uid: find_socket_owner(from, to).or_else(|| find_socket_owner(from, to)),
         }
     }
 }
 
-fn owner(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
+fn find_socket_owner(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
     let hex = |end: SocketAddrV4| {
         format!(
             "{:08X}:{:04X}",
@@ -46,7 +47,7 @@ fn owner(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
         .lines()
         .map_while(Result::ok)
         .find(|line| line.contains(&socket))?;
-    line.split_whitespace().nth(7)?.parse().ok()
+    line.split_whitespace().nth(UID_COLUMN)?.parse().ok()
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -60,11 +61,11 @@ mod tests {
         let [from, to] = [stream.local_addr(), stream.peer_addr()]
             .map(|end| end.unwrap().to_string().parse().unwrap());
         assert_eq!(
-            owner(from, to).or_else(|| owner(from, to)),
+            find_socket_owner(from, to).or_else(|| find_socket_owner(from, to)),
             Some(rustix::process::geteuid().as_raw())
         );
 
         stream.shutdown(std::net::Shutdown::Both).unwrap();
-        assert_eq!(owner(from, to), None);
+        assert_eq!(find_socket_owner(from, to), None);
     }
 }

@@ -15,11 +15,11 @@ use tokio::net::TcpListener;
 
 use super::members::Members;
 use super::peer::Peer;
-use super::session::{LOGIN, Login, Session};
+use super::session::{LOGIN_PATH, Login, Session};
 
-/// More than members accept.
-const MAX_FORM: usize = 1 << 20;
-const FORM: &str = "application/x-www-form-urlencoded";
+/// The largest form to forward. Members accept less.
+const MAX_FORM_BYTES: usize = 1 << 20;
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
 struct Proxy {
     session: Session,
@@ -46,25 +46,16 @@ impl Rejection {
 
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
-        let Self(
-            status,
-            Fault {
-                code,
-                message,
-                hint,
-                ..
-            },
-        ) = self;
+        let Self(status, fault) = self;
         let headers = [
             (header::CACHE_CONTROL, "no-store"),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
-        (
-            status,
-            headers,
-            format!("✖ {message}\n\n  {hint}\n\n  {code}\n"),
-        )
-            .into_response()
+        let body = format!(
+            "✖ {}\n\n  {}\n\n  {}\n",
+            fault.message, fault.hint, fault.code
+        );
+        (status, headers, body).into_response()
     }
 }
 
@@ -74,7 +65,7 @@ pub async fn serve(
     members: Members,
 ) -> std::io::Result<()> {
     let router = Router::new()
-        .fallback(answer)
+        .fallback(handle_request)
         .with_state(Arc::new(Proxy { session, members }));
     axum::serve(
         listener,
@@ -83,31 +74,31 @@ pub async fn serve(
     .await
 }
 
-async fn answer(
+async fn handle_request(
     State(proxy): State<Arc<Proxy>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
 ) -> Result<Response, Rejection> {
     let (head, body) = request.into_parts();
-    let host = loopback_host(&head.headers)?;
-    let link = head
-        .uri
-        .path()
-        .strip_prefix(LOGIN)
-        .filter(|_| head.method == Method::GET);
-    match (link, proxy.session.admits(&head.headers, peer)) {
-        (Some(_), true) => return Ok(Redirect::to("/").into_response()),
-        (Some(secret), false) => return log_in(&proxy.session, secret, peer),
-        (None, false) => {
-            return Err(Rejection::logged_out(
-                "this browser is not logged in",
-                "Open the link that `kctl dashboard` printed, or run it again for a new link.",
-            ));
+    let host = require_loopback_host(&head.headers)?;
+    let is_logged_in = proxy.session.is_logged_in(&head.headers, peer);
+    if head.method == Method::GET
+        && let Some(secret) = head.uri.path().strip_prefix(LOGIN_PATH)
+    {
+        if is_logged_in {
+            return Ok(Redirect::to("/").into_response());
         }
-        (None, true) => check_method(&head, host)?,
+        return log_in(&proxy.session, secret, peer);
     }
+    if !is_logged_in {
+        return Err(Rejection::logged_out(
+            "this browser is not logged in",
+            "Open the link that `kctl dashboard` printed, or run it again for a new link.",
+        ));
+    }
+    check_method(&head, host)?;
 
-    let body = to_bytes(body, MAX_FORM).await.map_err(|e| {
+    let body = to_bytes(body, MAX_FORM_BYTES).await.map_err(|e| {
         let message = format!("cannot read the form: {e}");
         Rejection::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -139,7 +130,7 @@ fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejec
     }
 }
 
-fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
+fn header_text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
     headers
         .get(name)
         .map(|value| value.to_str().unwrap_or_default())
@@ -147,18 +138,9 @@ fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
 
 /// The `Host` header, unless it names a site that points its own domain at loopback (DNS rebinding). Any port is accepted,
 /// because ssh may forward another one.
-fn loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
-    let is_loopback = |given: &&str| {
-        let authority = given
-            .parse::<Authority>()
-            .ok()
-            .filter(|_| !given.contains('@'));
-        authority.is_some_and(|authority| {
-            matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]")
-        })
-    };
-    text(headers, header::HOST)
-        .filter(is_loopback)
+fn require_loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
+    header_text(headers, header::HOST)
+        .filter(|host| is_loopback(host))
         .ok_or_else(|| {
             Rejection::new(
                 StatusCode::FORBIDDEN,
@@ -169,6 +151,14 @@ fn loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
         })
 }
 
+fn is_loopback(host: &str) -> bool {
+    // An `Authority` may have a user name, but a `Host` header may not.
+    !host.contains('@')
+        && host
+            .parse::<Authority>()
+            .is_ok_and(|authority| matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]"))
+}
+
 /// Accepts reads, and forms that the dashboard's own pages send.
 fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
     if matches!(head.method, Method::GET | Method::HEAD) {
@@ -176,8 +166,8 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
     }
 
     let is_api = head.uri.path().trim_start_matches('/').split('/').next() == Some("api");
-    let is_form =
-        text(&head.headers, header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with(FORM));
+    let is_form = header_text(&head.headers, header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.starts_with(FORM_CONTENT_TYPE));
     if head.method != Method::POST || is_api || !is_form {
         return Err(Rejection::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -189,12 +179,12 @@ fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
 
     // A page on another local port is the same site, so its forms carry the cookie. `Origin` is only the fallback: under the
     // members' referrer policy, browsers send `null` even for the dashboard's own forms.
-    let is_own = match text(&head.headers, "sec-fetch-site") {
+    let is_same_origin = match header_text(&head.headers, "sec-fetch-site") {
         Some(site) => site == "same-origin",
-        None => text(&head.headers, header::ORIGIN)
+        None => header_text(&head.headers, header::ORIGIN)
             .is_none_or(|origin| origin == format!("http://{host}")),
     };
-    if !is_own {
+    if !is_same_origin {
         return Err(Rejection::new(
             StatusCode::FORBIDDEN,
             Code::FORM_OUTDATED,

@@ -12,7 +12,7 @@ use kctl_shared::digest::Digest;
 use super::peer::Peer;
 
 /// The path of the link, before its secret.
-pub const LOGIN: &str = "/kctl-login/";
+pub const LOGIN_PATH: &str = "/kctl-login/";
 
 pub struct Session {
     link_secret: String,
@@ -32,7 +32,7 @@ pub enum Login {
 }
 
 /// 122 bits from the operating system's generator.
-pub fn secret() -> String {
+pub fn generate_secret() -> String {
     uuid::Uuid::new_v4().simple().to_string()
 }
 
@@ -44,16 +44,16 @@ fn is_same(given: &str, secret: &str) -> bool {
 impl Session {
     pub fn new(port: u16) -> Self {
         Self {
-            link_secret: secret(),
+            link_secret: generate_secret(),
             cookie_name: format!("kctl_dashboard_{port}"),
-            cookie_secret: secret(),
+            cookie_secret: generate_secret(),
             owner: OnceLock::new(),
         }
     }
 
     /// The path of the one-time link.
     pub fn link(&self) -> String {
-        format!("{LOGIN}{}", self.link_secret)
+        format!("{LOGIN_PATH}{}", self.link_secret)
     }
 
     pub fn log_in(&self, secret: &str, peer: Peer) -> Login {
@@ -70,7 +70,7 @@ impl Session {
         ))
     }
 
-    pub fn admits(&self, headers: &HeaderMap, peer: Peer) -> bool {
+    pub fn is_logged_in(&self, headers: &HeaderMap, peer: Peer) -> bool {
         let has_cookie = cookies::named(headers, &self.cookie_name)
             .any(|value| is_same(value, &self.cookie_secret));
         has_cookie && self.owner.get() == Some(&peer)
@@ -93,8 +93,8 @@ mod tests {
         let cookies = format!("theme=é; {}", cookie.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(header::COOKIE, cookies.parse().unwrap())]);
 
-        assert!(session.admits(&headers, owner));
-        assert!(!session.admits(&headers, Peer { uid: Some(1001) }));
-        assert!(!session.admits(&headers, Peer { uid: None }));
+        assert!(session.is_logged_in(&headers, owner));
+        assert!(!session.is_logged_in(&headers, Peer { uid: Some(1001) }));
+        assert!(!session.is_logged_in(&headers, Peer { uid: None }));
     }
 }

@@ -10,7 +10,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, StatusView};
 use serde::Serialize;
 
-use super::{show, status, verdict};
+use super::{fail_on_findings, overall_status, show};
 use crate::cli::DoctorArgs;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -27,49 +27,23 @@ struct Report {
 }
 
 pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
-    let (findings, passed) = match ctx.client.status().await {
-        Ok(view) => {
-            if let Some(node) = args
-                .node
-                .iter()
-                .find(|name| view.nodes.iter().all(|n| n.id != **name))
-            {
-                return Err(
-                    Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
-                        .hint("kctl node list")
-                        .into(),
-                );
-            }
-            let only = |f: &Finding| {
-                args.node.is_empty() || f.node.as_ref().is_some_and(|n| args.node.contains(n))
-            };
-            let mut findings = of(&view);
-            findings.retain(only);
-            let troubled: BTreeSet<_> = findings.iter().filter_map(|f| f.node.clone()).collect();
-            let nodes = view
-                .nodes
-                .iter()
-                .filter(|n| args.node.is_empty() || args.node.contains(&n.id));
-            (
-                findings,
-                nodes
-                    .filter(|n| !troubled.contains(&n.id))
-                    .map(sound)
-                    .collect(),
-            )
-        }
+    let report = match ctx.client.status().await {
+        Ok(view) => check_cluster(&view, &args.node)?,
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
-            (leaderless(ctx, &fault).await, Vec::new())
+            let findings = diagnose_without_leader(ctx, &fault).await;
+            Report {
+                status: overall_status(&findings),
+                findings,
+                passed: Vec::new(),
+            }
         }
         Err(fault) => return Err(fault.into()),
     };
 
-    let report = Report {
-        status: status(&findings),
-        findings,
-        passed,
+    let text = || {
+        show::render_findings(&merge_across_nodes(&report.findings))
+            + &prefix_lines("✔ ", &report.passed)
     };
-    let text = || show::findings(&together(&report.findings)) + &prefix_lines("✔ ", &report.passed);
     ctx.printer.one(&report, report.status, text)?;
 
     if args.fix && !report.findings.is_empty() {
@@ -79,28 +53,61 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
             .hint("run each fix line on its node")
             .into());
     }
-    verdict(&report.findings)
+    fail_on_findings(&report.findings)
+}
+
+/// Reports on `selected_nodes`, or on the whole cluster if that list is empty.
+fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report, Fault> {
+    for name in selected_nodes {
+        if view.nodes.iter().all(|node| node.id != *name) {
+            let message = format!("there is no node {name}");
+            return Err(Fault::new(Code::NODE_NOT_FOUND, message).hint("kctl node list"));
+        }
+    }
+
+    let mut findings = list_findings(view);
+    let mut nodes: Vec<&NodeView> = view.nodes.iter().collect();
+    if !selected_nodes.is_empty() {
+        findings.retain(|f| {
+            f.node
+                .as_ref()
+                .is_some_and(|id| selected_nodes.contains(id))
+        });
+        nodes.retain(|node| selected_nodes.contains(&node.id));
+    }
+
+    let nodes_with_findings: BTreeSet<_> = findings.iter().flat_map(|f| &f.node).collect();
+    let passed = nodes
+        .into_iter()
+        .filter(|node| !nodes_with_findings.contains(&node.id))
+        .map(describe_healthy_node)
+        .collect();
+    Ok(Report {
+        status: overall_status(&findings),
+        findings,
+        passed,
+    })
 }
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
-async fn leaderless(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
+async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
     let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
-    let asked = query::get_cluster(&ctx.client).await;
+    let cluster = query::get_cluster(&ctx.client).await;
     std::iter::once(first)
-        .chain(asked.iter().flat_map(attention::members).map(finding))
+        .chain(cluster.iter().flat_map(attention::members).map(to_finding))
         .collect()
 }
 
 /// All problems that the overview shows, the worst first.
-pub fn of(view: &StatusView) -> Vec<Finding> {
-    let mut found: Vec<Finding> = attention::found(view).into_iter().map(finding).collect();
-    found.sort_by_key(|f| f.severity);
-    found
+pub fn list_findings(view: &StatusView) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = attention::found(view).into_iter().map(to_finding).collect();
+    findings.sort_by_key(|f| f.severity);
+    findings
 }
 
-fn finding(trouble: AttentionItem) -> Finding {
+fn to_finding(item: AttentionItem) -> Finding {
     let AttentionItem {
         grave,
         code,
@@ -109,8 +116,8 @@ fn finding(trouble: AttentionItem) -> Finding {
         message,
         details,
         remedy,
-    } = trouble;
-    let new = if grave {
+    } = item;
+    let constructor = if grave {
         Finding::error
     } else {
         Finding::warning
@@ -120,22 +127,18 @@ fn finding(trouble: AttentionItem) -> Finding {
         node,
         subject,
         details,
-        ..new(code, message).fix(fix)
+        ..constructor(code, message).fix(fix)
     }
 }
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.
-fn together(findings: &[Finding]) -> Vec<Finding> {
+fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
     let mut groups: Vec<(Finding, Vec<&str>)> = Vec::new();
     for finding in findings {
-        let same = |(first, _): &&mut (Finding, _)| {
-            *first
-                == Finding {
-                    node: first.node.clone(),
-                    ..finding.clone()
-                }
-        };
-        match groups.iter_mut().find(same) {
+        match groups
+            .iter_mut()
+            .find(|(first, _)| differs_only_in_node(first, finding))
+        {
             Some((_, nodes)) => nodes.extend(finding.node.as_deref()),
             None => groups.push((
                 finding.clone(),
@@ -143,14 +146,22 @@ fn together(findings: &[Finding]) -> Vec<Finding> {
             )),
         }
     }
-    let joined = |(first, nodes): (Finding, Vec<&str>)| Finding {
+    let name_all_nodes = |(first, nodes): (Finding, Vec<&str>)| Finding {
         node: first.node.as_ref().map(|_| attention::names(&nodes)),
         ..first
     };
-    groups.into_iter().map(joined).collect()
+    groups.into_iter().map(name_all_nodes).collect()
 }
 
-fn sound(view: &NodeView) -> String {
+fn differs_only_in_node(first: &Finding, second: &Finding) -> bool {
+    let on_same_node = Finding {
+        node: first.node.clone(),
+        ..second.clone()
+    };
+    *first == on_same_node
+}
+
+fn describe_healthy_node(view: &NodeView) -> String {
     let id = &view.id;
     let plugins = plural::count(view.plugins.len(), "plugin");
     let kong = &view.kong_version;

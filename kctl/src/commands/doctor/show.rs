@@ -5,13 +5,13 @@ use kctl_doctor::{Finding, Repair, Severity};
 use crate::output::prefix_lines;
 
 /// Column of the code; a longer message moves it to the right.
-const COLUMN: usize = 72;
+const CODE_COLUMN: usize = 72;
 
-pub fn findings(findings: &[Finding]) -> String {
-    findings.iter().map(one).collect()
+pub fn render_findings(findings: &[Finding]) -> String {
+    findings.iter().map(render_finding).collect()
 }
 
-fn one(finding: &Finding) -> String {
+fn render_finding(finding: &Finding) -> String {
     let mark = match finding.severity {
         Severity::Error => "×",
         Severity::Warning => "⚠",
@@ -27,18 +27,18 @@ fn one(finding: &Finding) -> String {
         finding.code
     );
     out.push_str(&prefix_lines("    ", &finding.details));
-    if let Some(words) = &finding.kong_says {
-        out.push_str(&format!("    Kong said: \"{words}\"\n"));
+    if let Some(kong_message) = &finding.kong_says {
+        out.push_str(&format!("    Kong said: \"{kong_message}\"\n"));
     }
     out.push_str(&prefix_lines("    follows from ", &finding.follows));
     if !finding.fix.is_empty() {
-        let how = match (finding.can_fix, finding.asks, &finding.repair) {
+        let automatic_fix = match (finding.can_fix, finding.asks, &finding.repair) {
             (false, ..) => "",
             (true, _, Some(Repair::Migrate)) => "        [--fix --migrations does it]",
             (true, false, _) => "        [--fix does it]",
             (true, true, _) => "        [--fix --yes does it]",
         };
-        out.push_str(&format!("    fix: {}{how}\n", finding.fix));
+        out.push_str(&format!("    fix: {}{automatic_fix}\n", finding.fix));
     }
     out
 }

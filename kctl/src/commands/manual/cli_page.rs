@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::{Command, CommandFactory as _};
 
-use super::options::{SHARED, escaped, section, table};
-use super::{anchor, cell};
+use super::options::{SHARED, escape_markup, render_section, render_table};
+use super::{anchor, escape_cell};
 use crate::cli::Cli;
 use crate::fail::EXIT_CODES;
 
@@ -104,35 +104,38 @@ const VARIABLES: [(&str, &str, &str); 15] = [
     ),
 ];
 
-pub fn page() -> String {
-    let commands = commands();
+pub fn render() -> String {
+    let commands = list_commands();
     let mut text = HEAD.to_owned();
     for (name, command) in &commands {
         let about = command
             .get_about()
-            .map(|about| cell(&escaped(&about.to_string())));
+            .map(|about| escape_cell(&escape_markup(&about.to_string())));
         text += &format!(
             "| [`{name}`](#{}) | {} |\n",
             anchor(name),
             about.unwrap_or_default()
         );
     }
+
     text += CONTEXTS;
     text += "\n## Exit codes\n\n| Code | Meaning |\n|---|---|\n";
     for (code, meaning) in EXIT_CODES {
-        text += &format!("| {code} | {} |\n", cell(meaning));
+        text += &format!("| {code} | {} |\n", escape_cell(meaning));
     }
     text += "\nThe daemons end with 0 after a signal, 1 after an error and 64 for wrong usage.\n";
+
     text += "\n## Environment variables\n\n| Variable | Read by | Meaning |\n|---|---|---|\n";
-    for (variable, (readers, meaning)) in variables(&commands) {
+    for (variable, (readers, meaning)) in list_variables(&commands) {
         text += &format!("| `{variable}` | {} | {meaning} |\n", readers.join(", "));
     }
+
     let kctl = Cli::command();
     let global: Vec<_> = kctl
         .get_arguments()
         .filter(|arg| arg.is_global_set())
         .collect();
-    text += &format!("\n## Options of all commands\n\n{}", table(&global));
+    text += &format!("\n## Options of all commands\n\n{}", render_table(&global));
     for shared in &*SHARED {
         let args = commands
             .iter()
@@ -141,21 +144,22 @@ pub fn page() -> String {
         text += &format!(
             "\n## {}\n\n{}",
             shared.title,
-            table(&args.unwrap_or_default())
+            render_table(&args.unwrap_or_default())
         );
     }
+
     for (name, command) in &commands {
-        text += &about(name, command);
+        text += &describe_command(name, command);
     }
     text
 }
 
 /// Every command that can be run, by its full name, in the order of `--help`.
-fn commands() -> Vec<(String, Command)> {
+fn list_commands() -> Vec<(String, Command)> {
     let mut kctl = Cli::command();
     kctl.build();
-    let mut found = Vec::new();
-    walk("kctl", &kctl, &mut found);
+    let mut all = Vec::new();
+    collect_commands("kctl", &kctl, &mut all);
     let agent = kctl_node_agent::DAEMON;
     let daemons = [
         ("kctl-control-plane", kctl_control_plane::DAEMON.command()),
@@ -173,26 +177,26 @@ fn commands() -> Vec<(String, Command)> {
             kctl_node_agent::container::install::command(agent),
         ),
     ];
-    found.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
-    found
+    all.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
+    all
 }
 
-fn walk(name: &str, command: &Command, found: &mut Vec<(String, Command)>) {
-    let shown = |c: &&Command| !c.is_hide_set() && c.get_name() != "help";
-    let below: Vec<_> = command.get_subcommands().filter(shown).collect();
-    if below.is_empty() || !command.is_subcommand_required_set() {
-        found.push((name.to_owned(), command.clone()));
+fn collect_commands(name: &str, command: &Command, all: &mut Vec<(String, Command)>) {
+    let is_documented = |c: &&Command| !c.is_hide_set() && c.get_name() != "help";
+    let subcommands: Vec<_> = command.get_subcommands().filter(is_documented).collect();
+    if subcommands.is_empty() || !command.is_subcommand_required_set() {
+        all.push((name.to_owned(), command.clone()));
     }
-    for child in below {
-        walk(&format!("{name} {}", child.get_name()), child, found);
+    for child in subcommands {
+        collect_commands(&format!("{name} {}", child.get_name()), child, all);
     }
 }
 
 /// For each environment variable, its readers and its meaning.
-fn variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, String)> {
-    let own = VARIABLES
+fn list_variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, String)> {
+    let without_option = VARIABLES
         .map(|(name, reader, text)| (name.to_owned(), (vec![reader.to_owned()], text.to_owned())));
-    let mut found = BTreeMap::from(own);
+    let mut all = BTreeMap::from(without_option);
     for (command, arg) in commands
         .iter()
         .flat_map(|(name, c)| c.get_arguments().map(move |arg| (name, arg)))
@@ -205,19 +209,19 @@ fn variables(commands: &[(String, Command)]) -> BTreeMap<String, (Vec<String>, S
         } else {
             format!("`{command}`")
         };
-        let entry = found.entry(variable.to_string_lossy().into_owned());
+        let entry = all.entry(variable.to_string_lossy().into_owned());
         let (readers, _) = entry.or_insert_with(|| (Vec::new(), format!("The same as `--{long}`")));
         if !readers.contains(&reader) {
             readers.push(reader);
         }
     }
-    found
+    all
 }
 
-fn about(name: &str, command: &Command) -> String {
+fn describe_command(name: &str, command: &Command) -> String {
     let long = command.get_long_about().or(command.get_about());
     let long = long
-        .map(|about| escaped(&about.to_string()))
+        .map(|about| escape_markup(&about.to_string()))
         .unwrap_or_default();
     let mut text = format!("\n## {name}\n\n{long}\n\n");
     let aliases: Vec<_> = command
@@ -227,9 +231,9 @@ fn about(name: &str, command: &Command) -> String {
     if !aliases.is_empty() {
         text += &format!("Another name for it: {}.\n\n", aliases.join(", "));
     }
-    text += &section(name, command);
+    text += &render_section(name, command);
     if let Some(after) = command.get_after_help() {
-        text += &format!("\n{}\n", escaped(&after.to_string()));
+        text += &format!("\n{}\n", escape_markup(&after.to_string()));
     }
     text
 }

@@ -3,7 +3,7 @@
 use kctl_shared::codes::{self, Entry};
 use kctl_shared::plural;
 
-use super::{anchor, cell};
+use super::{anchor, escape_cell};
 use crate::lint;
 
 const HEAD: &str = "\
@@ -16,70 +16,86 @@ all, and `-o json` gives both to scripts. [Exit codes](cli.md#exit-codes) are li
 
 ";
 
-/// Families in the order of the page: name, heading, what its codes are about.
-const FAMILIES: [(&str, &str, &str); 7] = [
-    (
-        "cli",
-        "kctl",
-        "Reported by the command line itself and by `kctl dev`.",
-    ),
-    (
-        "cluster",
-        "Control plane and operations",
-        "Reported by members, about requests, operations, nodes and backups.",
-    ),
-    (
-        "config",
-        "Plugin configurations",
-        "Reported by `kctl config`, `kctl diff` and `kctl apply`.",
-    ),
-    (
-        "agent",
-        "Agent",
-        "Reported by node agents and the boot gate, about files, memory and hooks.",
-    ),
-    (
-        "kong",
-        "Kong",
-        "Reported by agents and `kctl doctor`, about a node's Kong, its configuration and its plugins.",
-    ),
-    (
-        "package",
-        "Packages",
-        "Reported when kctl reads a plugin's directory, rock, rockspec or archive.",
-    ),
-    (
-        "lint",
-        "Linter",
-        "Rules of `kctl plugin lint`. `--policy RULE=LEVEL` changes a level, except that of errors.",
-    ),
+/// The section of the page for one family of codes.
+struct Section {
+    family: &'static str,
+    heading: &'static str,
+    about: &'static str,
+}
+
+const SECTIONS: [Section; 7] = [
+    Section {
+        family: "cli",
+        heading: "kctl",
+        about: "Reported by the command line itself and by `kctl dev`.",
+    },
+    Section {
+        family: "cluster",
+        heading: "Control plane and operations",
+        about: "Reported by members, about requests, operations, nodes and backups.",
+    },
+    Section {
+        family: "config",
+        heading: "Plugin configurations",
+        about: "Reported by `kctl config`, `kctl diff` and `kctl apply`.",
+    },
+    Section {
+        family: "agent",
+        heading: "Agent",
+        about: "Reported by node agents and the boot gate, about files, memory and hooks.",
+    },
+    Section {
+        family: "kong",
+        heading: "Kong",
+        about: "Reported by agents and `kctl doctor`, about a node's Kong, its configuration and its plugins.",
+    },
+    Section {
+        family: "package",
+        heading: "Packages",
+        about: "Reported when kctl reads a plugin's directory, rock, rockspec or archive.",
+    },
+    Section {
+        family: "lint",
+        heading: "Linter",
+        about: "Rules of `kctl plugin lint`. `--policy RULE=LEVEL` changes a level, except that of errors.",
+    },
 ];
 
-pub fn page() -> String {
+pub fn render() -> String {
     let mut text = HEAD.to_owned();
-    for (family, heading, _) in FAMILIES {
-        let count = of(family).count();
+    for Section {
+        family, heading, ..
+    } in SECTIONS
+    {
+        let count = list_codes(family).count();
         text += &format!(
             "- [{heading}](#{}): {}\n",
             anchor(heading),
             plural::count(count, "code")
         );
     }
-    for (family, heading, about) in FAMILIES {
+
+    for Section {
+        family,
+        heading,
+        about,
+    } in SECTIONS
+    {
         text += &format!("\n## {heading}\n\n{about}\n\n");
-        let rules = family == "lint";
-        text += if rules { "| Code | Level " } else { "| Code " };
-        text += "| Meaning | Cause | What to do |\n|---|---|---|---|";
-        text += if rules { "---|\n" } else { "\n" };
-        for entry in of(family) {
-            text += &row(entry);
+        text += if family == "lint" {
+            "| Code | Level | Meaning | Cause | What to do |\n|---|---|---|---|---|\n"
+        } else {
+            "| Code | Meaning | Cause | What to do |\n|---|---|---|---|\n"
+        };
+        for entry in list_codes(family) {
+            text += &render_row(entry);
         }
     }
     text
 }
 
-/// The codes of a family by name.
-fn of(family: &str) -> impl Iterator<Item = &'static Entry> {
+/// The codes of a family in alphabetical order.
+fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
     let mut entries: Vec<_> = codes::all()
         .filter(|entry| entry.family == family)
         .collect();
@@ -87,16 +103,16 @@ fn of(family: &str) -> impl Iterator<Item = &'static Entry> {
     entries.into_iter()
 }
 
-fn row(entry: &Entry) -> String {
+fn render_row(entry: &Entry) -> String {
     let level = lint::level(&entry.code)
         .map(|level| format!(" {level} |"))
         .unwrap_or_default();
     format!(
         "| `{}` |{level} {} | {} | {} |\n",
         entry.code,
-        cell(entry.means),
-        cell(entry.why),
-        cell(entry.todo)
+        escape_cell(entry.means),
+        escape_cell(entry.why),
+        escape_cell(entry.todo)
     )
 }
 
@@ -106,7 +122,7 @@ mod tests {
 
     #[test]
     fn every_code_is_on_the_page() {
-        let page = page();
+        let page = render();
         for entry in codes::all() {
             assert!(
                 page.contains(&format!("\n| `{}` |", entry.code)),

@@ -5,14 +5,14 @@ use std::sync::LazyLock;
 use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, ArgGroup, Args, Command};
 
-use super::cell;
+use super::escape_cell;
 use crate::cli::{FlowArgs, LintPolicyArgs, RolloutArgs, SourceArgs, TargetArgs};
 
 /// Arguments that several commands share, with the heading of their table.
 pub(super) struct SharedOptions {
     pub title: &'static str,
     /// A command with only these arguments. Its first group is named after their struct.
-    alone: Command,
+    template: Command,
 }
 
 pub(super) static SHARED: LazyLock<[SharedOptions; 5]> = LazyLock::new(|| {
@@ -29,29 +29,34 @@ impl SharedOptions {
     fn of<A: Args>(title: &'static str) -> Self {
         Self {
             title,
-            alone: A::augment_args(Command::new(title)),
+            template: A::augment_args(Command::new(title)),
         }
     }
 
-    /// clap leaves the group of a struct empty if it flattens another, so the group only tells that `command` has the struct.
-    fn has(&self, command: &Command, arg: &Arg) -> bool {
-        let group = self.alone.get_groups().next().map(ArgGroup::get_id);
+    /// Whether `command` has `arg` from these shared options.
+    ///
+    /// clap makes a group for each struct, but leaves it empty if the struct flattens another. So
+    /// the group only shows that `command` has the struct, and the argument is compared by id.
+    fn contains(&self, command: &Command, arg: &Arg) -> bool {
+        let group = self.template.get_groups().next().map(ArgGroup::get_id);
         !arg.is_positional()
             && command.get_groups().any(|own| Some(own.get_id()) == group)
             && self
-                .alone
+                .template
                 .get_arguments()
                 .any(|shared| shared.get_id() == arg.get_id())
     }
 
     /// These options, as `command` has them.
     pub fn of_command<'a>(&self, command: &'a Command) -> Vec<&'a Arg> {
-        own(command).filter(|arg| self.has(command, arg)).collect()
+        own_arguments(command)
+            .filter(|arg| self.contains(command, arg))
+            .collect()
     }
 }
 
 /// The arguments of this command, without those that all commands have.
-fn own(command: &Command) -> impl Iterator<Item = &Arg> {
+fn own_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let made_by_clap = matches!(arg.get_action(), ArgAction::Help | ArgAction::Version);
         !(arg.is_global_set() || arg.is_hide_set() || made_by_clap)
@@ -59,14 +64,14 @@ fn own(command: &Command) -> impl Iterator<Item = &Arg> {
 }
 
 /// The command's usage, its own options, and links to the tables of the others.
-pub(super) fn section(name: &str, command: &Command) -> String {
-    let (some, others): (Vec<_>, Vec<_>) =
-        own(command).partition(|arg| SHARED.iter().any(|shared| shared.has(command, arg)));
-    let mut text = format!("```text\n{}\n```\n", usage(name, command));
-    if !others.is_empty() {
-        text += &format!("\n{}", table(&others));
+pub(super) fn render_section(name: &str, command: &Command) -> String {
+    let (shared_args, specific_args): (Vec<_>, Vec<_>) = own_arguments(command)
+        .partition(|arg| SHARED.iter().any(|shared| shared.contains(command, arg)));
+    let mut text = format!("```text\n{}\n```\n", render_usage(name, command));
+    if !specific_args.is_empty() {
+        text += &format!("\n{}", render_table(&specific_args));
     }
-    if !some.is_empty() {
+    if !shared_args.is_empty() {
         let links = SHARED
             .iter()
             .filter(|shared| !shared.of_command(command).is_empty());
@@ -78,12 +83,12 @@ pub(super) fn section(name: &str, command: &Command) -> String {
     text
 }
 
-fn usage(name: &str, command: &Command) -> String {
+fn render_usage(name: &str, command: &Command) -> String {
     let mut words = vec![name.to_owned()];
-    let (required, optional): (Vec<_>, Vec<_>) = own(command)
+    let (required, optional): (Vec<_>, Vec<_>) = own_arguments(command)
         .filter(|arg| !arg.is_positional())
         .partition(|arg| arg.is_required_set());
-    words.extend(required.into_iter().map(spelled));
+    words.extend(required.into_iter().map(format_option));
     if !optional.is_empty() {
         words.push("[OPTIONS]".into());
     }
@@ -112,7 +117,7 @@ fn value_name(arg: &Arg) -> String {
 }
 
 /// The option as users type it: `--node NODE`, `--yes`, `--set-nginx[=BOOL]`.
-fn spelled(arg: &Arg) -> String {
+fn format_option(arg: &Arg) -> String {
     let Some(long) = arg.get_long() else {
         return value_name(arg);
     };
@@ -126,7 +131,7 @@ fn spelled(arg: &Arg) -> String {
     }
 }
 
-pub(super) fn table(args: &[&Arg]) -> String {
+pub(super) fn render_table(args: &[&Arg]) -> String {
     let mut text = "| Option | Default | Meaning |\n|---|---|---|\n".to_owned();
     for arg in args {
         let short = arg
@@ -135,15 +140,15 @@ pub(super) fn table(args: &[&Arg]) -> String {
             .unwrap_or_default();
         text += &format!(
             "| {short}`{}` | {} | {} |\n",
-            cell(&spelled(arg)),
-            default(arg),
-            meaning(arg)
+            escape_cell(&format_option(arg)),
+            describe_default(arg),
+            describe_meaning(arg)
         );
     }
     text
 }
 
-fn default(arg: &Arg) -> String {
+fn describe_default(arg: &Arg) -> String {
     if arg.is_required_set() {
         return "required".into();
     }
@@ -154,18 +159,18 @@ fn default(arg: &Arg) -> String {
         .collect();
     match values.join(",") {
         value if value.is_empty() || !arg.get_action().takes_values() => String::new(),
-        value => format!("`{}`", cell(&value)),
+        value => format!("`{}`", escape_cell(&value)),
     }
 }
 
 /// The help text, followed by the possible values with their help texts.
-fn meaning(arg: &Arg) -> String {
+fn describe_meaning(arg: &Arg) -> String {
     let help = arg
         .get_long_help()
         .or(arg.get_help())
         .map(ToString::to_string)
         .unwrap_or_default();
-    let mut text = cell(&escaped(&help));
+    let mut text = escape_cell(&escape_markup(&help));
     let values: Vec<_> = arg
         .get_possible_values()
         .into_iter()
@@ -175,11 +180,11 @@ fn meaning(arg: &Arg) -> String {
         .iter()
         .all(|value| matches!(value.get_name(), "true" | "false"));
     if arg.get_action().takes_values() && !is_bool {
-        let one = |value: &PossibleValue| match value.get_help() {
+        let describe_value = |value: &PossibleValue| match value.get_help() {
             Some(help) => format!(
                 "`{}` ({})",
                 value.get_name(),
-                cell(&escaped(&help.to_string()))
+                escape_cell(&escape_markup(&help.to_string()))
             ),
             None => format!("`{}`", value.get_name()),
         };
@@ -190,14 +195,19 @@ fn meaning(arg: &Arg) -> String {
         };
         text += &format!(
             "One of {}",
-            values.iter().map(one).collect::<Vec<_>>().join(", ")
+            values
+                .iter()
+                .map(describe_value)
+                .collect::<Vec<_>>()
+                .join(", ")
         );
     }
     text
 }
 
 /// Escapes `<` outside code spans, where it would start markup.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn escape_markup(text: &str) -> String {
+    // Every second part is inside backticks.
     let parts = text.split('`').enumerate();
     let parts = parts.map(|(i, part)| {
         if i % 2 == 0 {

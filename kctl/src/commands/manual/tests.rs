@@ -1,4 +1,4 @@
-//! The committed pages match the sources, and their links resolve.
+//! Checks that the generated pages in docs/ match the sources, and that all links resolve.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::pages;
+use super::render_pages;
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .unwrap()
         .to_owned()
 }
 
-fn markdown(directory: &Path) -> impl Iterator<Item = PathBuf> {
+fn list_markdown_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(directory)
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -24,17 +24,18 @@ fn markdown(directory: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// The anchors of a page's headings, as GitHub makes them.
 fn anchors(page: &str) -> BTreeSet<String> {
-    let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+    let is_anchor_char = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     let headings = page
         .lines()
         .filter(|line| line.starts_with('#'))
         .map(|line| line.trim_start_matches('#'));
     headings
-        .map(|h| {
-            h.trim()
+        .map(|heading| {
+            heading
+                .trim()
                 .to_lowercase()
                 .chars()
-                .filter(kept)
+                .filter(is_anchor_char)
                 .collect::<String>()
                 .replace(' ', "-")
         })
@@ -43,8 +44,9 @@ fn anchors(page: &str) -> BTreeSet<String> {
 
 #[test]
 fn generated_pages_are_up_to_date() {
-    for (name, text) in pages() {
-        let committed = fs::read_to_string(root().join("docs").join(name)).unwrap_or_default();
+    for (name, text) in render_pages() {
+        let committed =
+            fs::read_to_string(repository_root().join("docs").join(name)).unwrap_or_default();
         assert!(
             committed == text,
             "docs/{name} is out of date; regenerate it: cargo run --bin kctl -- manual --markdown docs"
@@ -54,7 +56,9 @@ fn generated_pages_are_up_to_date() {
 
 #[test]
 fn links_resolve() {
-    for page in markdown(&root()).chain(markdown(&root().join("docs"))) {
+    for page in list_markdown_files(&repository_root())
+        .chain(list_markdown_files(&repository_root().join("docs")))
+    {
         let text = fs::read_to_string(&page).unwrap();
         for link in text
             .split("](")
@@ -71,9 +75,14 @@ fn links_resolve() {
                 page.parent().unwrap().join(file)
             };
             assert!(target.exists(), "{}: there is no {link}", page.display());
-            let found = anchor.is_empty()
-                || anchors(&fs::read_to_string(&target).unwrap()).contains(anchor);
-            assert!(found, "{}: {link} names no heading", page.display());
+            if !anchor.is_empty() {
+                let headings = anchors(&fs::read_to_string(&target).unwrap());
+                assert!(
+                    headings.contains(anchor),
+                    "{}: {link} names no heading",
+                    page.display()
+                );
+            }
         }
     }
 }

@@ -20,6 +20,7 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let node = get_node(ctx, &id).await?;
     let mut plugins = args.plugins.clone();
     if plugins.is_empty() {
+        // Adopt every plugin whose files the agent has found.
         plugins.extend(
             node.found
                 .iter()
@@ -42,10 +43,10 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 }
 
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
-    let (collected, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
+    let (response, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
 
-    let count = plural::count(collected.nodes.len(), "node");
-    let version = collected.version;
+    let count = plural::count(response.nodes.len(), "node");
+    let version = response.version;
     finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
@@ -68,16 +69,17 @@ pub async fn start(
         node: node.to_owned(),
         plugin: plugin.to_owned(),
     };
-    let collected = client.unary(NodeApi::collect, request).await?;
+    let response = client.unary(NodeApi::collect, request).await?;
 
-    let count = plural::count(collected.nodes.len(), "node");
-    let version = &collected.version;
+    let count = plural::count(response.nodes.len(), "node");
+    let version = &response.version;
     eprintln!(
         "✔ found      {plugin} {version} on {count}   {}",
-        collected.digest
+        response.digest
     );
 
-    // A plugin that kctl placed keeps its placement and its settings.
+    // The response has a method if kctl placed the files. The plugin then keeps that placement and
+    // its settings.
     let CollectResponse {
         digest,
         version,
@@ -88,8 +90,8 @@ pub async fn start(
         place,
         make,
         set_nginx,
-    } = collected.clone();
-    let placed = !method.is_empty();
+    } = response.clone();
+    let is_placed_by_kctl = !method.is_empty();
     let request = InstallRequest {
         plugin: plugin.to_owned(),
         digest,
@@ -98,13 +100,17 @@ pub async fn start(
             all_nodes: everywhere,
             nodes: if everywhere { Vec::new() } else { nodes },
         }),
-        method: if placed { method } else { "path".into() },
+        method: if is_placed_by_kctl {
+            method
+        } else {
+            "path".into()
+        },
         place,
         make,
         set_nginx: set_nginx.then_some(true),
-        allow_shadow: placed,
+        allow_shadow: is_placed_by_kctl,
         adopt: true,
         ..build_install_request(&group, flow)?
     };
-    Ok((collected, client.unary(PluginApi::install, request).await?))
+    Ok((response, client.unary(PluginApi::install, request).await?))
 }

@@ -10,6 +10,7 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
+    // The command needs either names or --all-nodes.
     if args.nodes.is_empty() != args.all_nodes {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
@@ -21,18 +22,18 @@ pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
         reason: args.reason.text,
         dry_run: args.dry_run,
     };
-    let done = ctx.client.unary(NodeApi::approve, request).await?;
-    let says = if args.dry_run {
+    let response = ctx.client.unary(NodeApi::approve, request).await?;
+    let result = if args.dry_run {
         "would be accepted by this cluster"
     } else {
         "is accepted by this cluster"
     };
     ctx.printer
-        .one(&done, "nodes", || match done.nodes.as_slice() {
+        .one(&response, "nodes", || match response.nodes.as_slice() {
             [] => "✔ no node waits for approval\n".into(),
             nodes => nodes
                 .iter()
-                .map(|n| format!("✔ {n} {says}; nothing on the node changes\n"))
+                .map(|node| format!("✔ {node} {result}; nothing on the node changes\n"))
                 .collect(),
         })
 }

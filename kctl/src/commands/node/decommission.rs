@@ -1,4 +1,7 @@
 //! `kctl node decommission`: takes a node out of the cluster.
+//!
+//! By default, the agent first removes kctl's plugins, and the command waits for that.
+//! `--keep-plugins` leaves them, `--attest` forgets the node at once, and `--cancel` keeps it.
 
 use std::time::Instant;
 
@@ -8,7 +11,7 @@ use kctl_shared::level::Level;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::DecommissionRequest;
 
-use super::{LOOK, told};
+use super::{POLL_INTERVAL, print_result};
 use crate::cli::DecommissionArgs;
 use crate::client::NodeApi;
 use crate::command_context::CommandContext;
@@ -17,34 +20,29 @@ use crate::fail::{CliError, Outcome};
 use crate::progress::Waits;
 use crate::query::get_node;
 
-const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
+const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
                     if it shares a database with other nodes, it needs every plugin that they configure from now on";
 
 pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.why.dry_run;
     if !args.yes && !dry_run && !args.cancel {
         confirmation::ensure_terminal("decommissioning a node")?;
-        let what = match (args.attest, args.keep_plugins) {
+        let consequence = match (args.attest, args.keep_plugins) {
             (true, _) => "will be forgotten at once",
             (_, true) => "will keep its plugins, but kctl will no longer manage them",
             _ => "will lose every plugin that kctl installed",
         };
         eprintln!(
-            "{} {what}. Its agent will be rejected until you approve it.",
+            "{} {consequence}. Its agent will be rejected until you approve it.",
             args.node
         );
         confirmation::require_typed_word("the node's name", &args.node)?;
     }
-    if args.keep_plugins || args.cancel {
+    if args.cancel {
+        ctx.client.require_level(Level::THREE, "--cancel").await?;
+    } else if args.keep_plugins {
         ctx.client
-            .require_level(
-                Level::THREE,
-                if args.cancel {
-                    "--cancel"
-                } else {
-                    "--keep-plugins"
-                },
-            )
+            .require_level(Level::THREE, "--keep-plugins")
             .await?;
     }
 
@@ -56,38 +54,33 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
         keep_plugins: args.keep_plugins,
         cancel: args.cancel,
     };
-    let done = ctx.client.unary(NodeApi::decommission, request).await?;
+    let response = ctx.client.unary(NodeApi::decommission, request).await?;
 
-    let says = match args {
-        DecommissionArgs { attest: true, .. } => {
-            "decommissioned; its agent is rejected from now on"
-        }
-        DecommissionArgs { cancel: true, .. } => {
-            "kept in the cluster; it gets its group's plugins again"
-        }
-        DecommissionArgs {
-            keep_plugins: true, ..
-        } if dry_run => "decommissioned, and keep its plugins",
-        _ if dry_run => "decommissioned once it runs no plugin of kctl",
-        DecommissionArgs { detach: true, .. } => {
-            "is being decommissioned; kctl node get shows what it waits for"
-        }
-        _ => {
-            gone(ctx, &args).await?;
-            if args.keep_plugins {
-                KEPT
-            } else {
-                "is decommissioned and runs no plugin of kctl; stop its agent"
-            }
+    let result = if args.attest {
+        "decommissioned; its agent is rejected from now on"
+    } else if args.cancel {
+        "kept in the cluster; it gets its group's plugins again"
+    } else if dry_run && args.keep_plugins {
+        "decommissioned, and keep its plugins"
+    } else if dry_run {
+        "decommissioned once it runs no plugin of kctl"
+    } else if args.detach {
+        "is being decommissioned; kctl node get shows what it waits for"
+    } else {
+        wait_until_gone(ctx, &args).await?;
+        if args.keep_plugins {
+            RESULT_WITH_PLUGINS_KEPT
+        } else {
+            "is decommissioned and runs no plugin of kctl; stop its agent"
         }
     };
-    told(ctx, &done, dry_run, says)
+    print_result(ctx, &response, dry_run, result)
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
-async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
-    let begun = Instant::now();
-    let mut said = Waits::without_bars(args.timeout);
+async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
+    let start = Instant::now();
+    let mut throttle = Waits::without_bars(args.timeout);
     loop {
         let view = match get_node(ctx, &args.node).await {
             Ok(view) => view,
@@ -111,23 +104,19 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
                 .into());
         }
 
-        let waits = view
-            .conditions
-            .iter()
-            .find(|c| c.code == Code::LEAVING)
-            .map(|c| c.message.clone());
-        let waits = waits.filter(|w| said.is_due(w, &Code::IN_PROGRESS, ""));
-        if let Some(waits) = waits {
-            eprintln!("… {}: {waits}", args.node);
+        if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
+            && throttle.is_due(&condition.message, &Code::IN_PROGRESS, "")
+        {
+            eprintln!("… {}: {}", args.node, condition.message);
         }
 
-        if args.timeout.is_some_and(|t| begun.elapsed() > t) {
+        if args.timeout.is_some_and(|t| start.elapsed() > t) {
             eprintln!(
                 "{} is still being decommissioned; check again: kctl node get {}",
                 args.node, args.node
             );
             return Err(CliError::Unfinished);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

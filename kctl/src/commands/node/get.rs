@@ -23,35 +23,42 @@ pub async fn run(ctx: &CommandContext, id: String) -> Outcome {
                 view.plugins_setting
             ));
         }
-        for p in &view.plugins {
-            let state = state_on(&view, p);
+
+        for plugin in &view.plugins {
+            let state = state_on(&view, plugin);
             out.push_str(&format!(
                 "  {} {} {} {} {state}\n",
                 symbol(state),
-                p.name,
-                p.version,
-                p.stage
+                plugin.name,
+                plugin.version,
+                plugin.stage
             ));
         }
-        for f in &view.found {
-            let place = match f.dir.as_str() {
-                _ if f.external => "a plugin server runs it",
+
+        // Plugins that the agent found on the node, but that the control plane has not installed.
+        for plugin in &view.found {
+            let place = match plugin.dir.as_str() {
+                _ if plugin.external => "a plugin server runs it",
                 "" => "files not found",
                 dir => dir,
             };
-            let state = if f.loaded { "loaded" } else { "not loaded" };
-            let whose = if f.method.is_empty() {
+            let state = if plugin.loaded {
+                "loaded"
+            } else {
+                "not loaded"
+            };
+            let ownership = if plugin.method.is_empty() {
                 "not managed by kctl"
             } else {
                 "unknown to this control plane"
             };
             out.push_str(&format!(
-                "  ? {} {} {whose}, {state}, {place}\n",
-                f.name, f.version
+                "  ? {} {} {ownership}, {state}, {place}\n",
+                plugin.name, plugin.version
             ));
         }
-        for c in &view.conditions {
-            out.push_str(&format!("  ! {} {}\n", c.code, c.message));
+        for condition in &view.conditions {
+            out.push_str(&format!("  ! {} {}\n", condition.code, condition.message));
         }
         out
     })

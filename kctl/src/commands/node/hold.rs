@@ -1,4 +1,5 @@
-//! `kctl node hold | unhold | drain | reconcile | decommission`.
+//! `kctl node hold | unhold | drain`. kctl changes nothing on a held node. A drain also runs the
+//! agent's hook that takes the node out of its load balancer.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{HoldNodesRequest, NodesResponse};
 
-use super::{LOOK, told};
+use super::{POLL_INTERVAL, print_result};
 use crate::cli::NodesArgs;
 use crate::client::NodeApi;
 use crate::command_context::CommandContext;
@@ -15,62 +16,73 @@ use crate::fail::Outcome;
 use crate::query::get_node;
 
 /// How long to wait for the result of a drain command.
-const DRAINING: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: HoldChange, says: &str) -> Outcome {
+pub async fn hold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+    let result = "held: kctl changes nothing on it";
+    send_and_print(ctx, args, HoldChange::Hold, result).await
+}
+
+pub async fn unhold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+    let result = "released: kctl may change it again";
+    send_and_print(ctx, args, HoldChange::Unhold, result).await
+}
+
+async fn send_and_print(
+    ctx: &CommandContext,
+    args: NodesArgs,
+    what: HoldChange,
+    result: &str,
+) -> Outcome {
     let dry_run = args.why.dry_run;
-    told(ctx, &held(ctx, args, what).await?, dry_run, says)
+    print_result(ctx, &send(ctx, args, what).await?, dry_run, result)
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
 pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     if args.why.dry_run {
-        return hold(
-            ctx,
-            args,
-            HoldChange::Drain,
-            "held, and drained by its agent's command",
-        )
-        .await;
+        let result = "held, and drained by its agent's command";
+        return send_and_print(ctx, args, HoldChange::Drain, result).await;
     }
-    let done = held(ctx, args, HoldChange::Drain).await?;
+    let response = send(ctx, args, HoldChange::Drain).await?;
     let mut lines = String::new();
-    for node in &done.nodes {
-        lines.push_str(&drained(ctx, node).await?);
+    for node in &response.nodes {
+        lines.push_str(&wait_for_drain(ctx, node).await?);
     }
-    ctx.printer.one(&done, "nodes", || lines)
+    ctx.printer.one(&response, "nodes", || lines)
 }
 
-async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
-    let begun = Instant::now();
+/// Waits for the agent's report about its drain command, and returns the line to print.
+async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
+    let start = Instant::now();
     loop {
         let view = get_node(ctx, node).await?;
-        let told = |code: Code| view.conditions.iter().find(|c| c.code == code);
-        if let Some(failed) = told(Code::DRAIN_FAILED) {
+        let find_condition = |code: Code| view.conditions.iter().find(|c| c.code == code);
+        if let Some(failure) = find_condition(Code::DRAIN_FAILED) {
             return Ok(format!(
                 "▲ {node} is held, but still in its load balancer: {}\n",
-                failed.message
+                failure.message
             ));
         }
-        if told(Code::NO_DRAIN_HOOK).is_some() {
-            let then = "its agent has no drain command ([hooks]), so take the node out of its load balancer yourself";
-            return Ok(format!("▲ {node} is held; {then}\n"));
+        if find_condition(Code::NO_DRAIN_HOOK).is_some() {
+            let advice = "its agent has no drain command ([hooks]), so take the node out of its load balancer yourself";
+            return Ok(format!("▲ {node} is held; {advice}\n"));
         }
         if view.drained {
             return Ok(format!(
                 "✔ {node} is held, and taken out of its load balancer\n"
             ));
         }
-        if begun.elapsed() > DRAINING {
+        if start.elapsed() > DRAIN_TIMEOUT {
             return Ok(format!(
                 "▲ {node} is held; its agent has not yet confirmed that it left the load balancer: kctl node get {node}\n"
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn held(
+async fn send(
     ctx: &CommandContext,
     args: NodesArgs,
     what: HoldChange,

@@ -1,17 +1,22 @@
 //! `kctl node init`: makes the Kong on this machine a node of a cluster.
+//!
+//! 1. Read agent.toml and check it against the command line, or generate one ([`settings`]).
+//! 2. Gather facts about the machine, and let [`crate::setup`] plan and run the missing steps.
+//! 3. Let the cluster adopt the plugins that were installed with `--local` ([`takeover`]).
 
-pub mod takeover;
+mod settings;
+mod takeover;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use kctl_doctor::discovery::{self, Installation};
+use kctl_doctor::discovery::Installation;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
 use kctl_node_agent::boot_gate::{self, BootGateOptions, NextStep, Obstacle, Prepared};
 use kctl_node_agent::certificates::Certificates;
-use kctl_node_agent::config::{Config, KongSection};
+use kctl_node_agent::config::Config;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -19,7 +24,6 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
 use serde::Serialize;
-use toml_edit::{DocumentMut, value};
 
 use crate::cli::NodeInitArgs;
 use crate::client::{Client, NodeApi};
@@ -28,11 +32,12 @@ use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 use crate::paths::AGENT_CONFIG;
 use crate::setup::execute::{self, Role};
-use crate::setup::files::{self, NodeKind, Service};
+use crate::setup::files::Service;
 use crate::setup::join::JoinToken;
 use crate::setup::plan::{self, AgentConfig, NodeFacts};
 use crate::setup::service::POLL;
 use crate::setup::{self, machine};
+use settings::{NodeOptions, NodeSettings};
 use takeover::LocalPlugins;
 
 /// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
@@ -47,43 +52,37 @@ struct NodeReport<'a> {
     kong: &'a Installation,
 }
 
+/// The node that this command sets up.
 struct Node {
     /// As in agent.toml, but with the token.
     config: Config,
     token: JoinToken,
     /// The machine had no agent.toml.
     is_new: bool,
+    /// The plugins from `--local` that the agent takes over.
     local: Option<LocalPlugins>,
 }
 
-/// What the command line says about the node; `None` where it says nothing.
-struct Wanted {
-    name: Option<NodeId>,
-    group: Option<GroupName>,
-    ephemeral: bool,
-    kong: KongSection,
-}
-
-/// `ctx`: the user's own way to a cluster, if they are logged in.
+/// `ctx` has the user's own credentials, if they are logged in. Adopting plugins needs them.
 pub async fn run(
     printer: &Printer,
     ctx: impl Fn() -> Outcome<CommandContext>,
     args: NodeInitArgs,
 ) -> Outcome {
-    let wanted = Wanted::of(&args)?;
+    let options = NodeOptions::of(&args)?;
     let token = JoinToken::parse(&args.join_token, "kctl node token create")?;
     let _lock = machine::claim(args.run.dry_run)?;
 
     let secret = token.token.to_string();
-    let (config, file, kong) = if machine::exists(Path::new(AGENT_CONFIG)) {
-        wanted.existing_config(&secret).await?
+    let NodeSettings { config, file, kong } = if machine::exists(Path::new(AGENT_CONFIG)) {
+        options.load_existing_config(&secret).await?
     } else {
-        wanted.new_config(&secret).await?
+        options.generate_config(&secret).await?
     };
     let is_new = matches!(file, AgentConfig::Missing(_));
-    let taken_over = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
+    let inherited_lua_dir = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
     let local =
-        LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *taken_over);
+        LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == *inherited_lua_dir);
     let node = Node {
         config: Config {
             join_token: Some(secret),
@@ -93,7 +92,7 @@ pub async fn run(
         is_new,
         local,
     };
-    let facts = node.facts(file, &kong).await?;
+    let facts = node.gather_facts(file, &kong).await?;
     let mut plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
 
     let Config {
@@ -123,7 +122,7 @@ pub async fn run(
             .ok()
             .map(|ctx| ctx.client)
             .filter(|client| client.context.token.is_some());
-        let adopted = match &client {
+        let is_adopted = match &client {
             Some(client) => local
                 .adopt(client, id)
                 .await
@@ -131,19 +130,27 @@ pub async fn run(
                 .is_ok(),
             None => false,
         };
-        plan.warnings
-            .extend((!adopted).then(|| takeover::not_adopted(id)));
+        if !is_adopted {
+            plan.warnings.push(takeover::not_adopted_warning(id));
+        }
     }
+
     let next = if kong.is_running {
         ""
     } else {
         "; Kong does not run yet, so start it"
     };
-    let done = format!("✔ node {id} is live in group {group}{next}\n");
-    setup::report(printer, &plan, report, &format!("node/{id}"), Some(done))
+    let result_text = format!("✔ node {id} is live in group {group}{next}\n");
+    setup::report(
+        printer,
+        &plan,
+        report,
+        &format!("node/{id}"),
+        Some(result_text),
+    )
 }
 
-fn conflict(message: String, config: &Config) -> Fault {
+fn conflict_error(message: String, config: &Config) -> Fault {
     Fault::new(
         Code::ALREADY_SET_UP,
         format!("{message}; nothing was changed"),
@@ -155,169 +162,36 @@ fn conflict(message: String, config: &Config) -> Fault {
     ))
 }
 
-impl Wanted {
-    fn of(args: &NodeInitArgs) -> Outcome<Self> {
-        let invalid = |fault: Fault| fault.hint("correct --name or --group");
-        let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
-        Ok(Self {
-            name: args
-                .name
-                .as_deref()
-                .map(NodeId::parse)
-                .transpose()
-                .map_err(invalid)?,
-            group: args
-                .group
-                .as_deref()
-                .map(GroupName::parse)
-                .transpose()
-                .map_err(invalid)?,
-            ephemeral: args.ephemeral,
-            kong: KongSection {
-                bin: absolute(&args.kong)?,
-                conf: absolute(&args.conf)?,
-                prefix: absolute(&args.prefix)?,
-                nginx_conf: absolute(&args.nginx_conf)?,
-                ..KongSection::default()
-            },
-        })
-    }
-
-    async fn new_config(&self, token: &str) -> Outcome<(Config, AgentConfig, Installation)> {
-        let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
-        let defaults = parse("")?;
-        let kong = discovery::kong(&self.kong).await?;
-
-        // The cluster has accepted the machine under this name: a run failed half-way, or the file was deleted.
-        let accepted = Ledger::peek(&defaults.state_dir)
-            .ok()
-            .filter(|state| state.spec.is_some());
-        let name = match (accepted.and_then(|state| state.node), &self.name) {
-            (Some(accepted), Some(name)) if accepted != *name => {
-                let message = format!(
-                    "{} has the state of node {accepted}",
-                    defaults.state_dir.display()
-                );
-                return Err(conflict(
-                    message,
-                    &Config {
-                        node: accepted,
-                        ..defaults
-                    },
-                )
-                .into());
-            }
-            (accepted, name) => accepted.or_else(|| name.clone()).unwrap_or(defaults.node),
-        };
-
-        let kind = if self.ephemeral {
-            NodeKind::Ephemeral { token }
-        } else {
-            NodeKind::Permanent(&name)
-        };
-        let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
-        if self.ephemeral && local.is_some() {
-            let message = "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
-            let hint =
-                "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
-            return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());
-        }
-        let text = files::agent_config(
-            kind,
-            self.group.as_ref().unwrap_or(&defaults.group),
-            &kong,
-            local.as_ref(),
-        );
-        Ok((parse(&text)?, AgentConfig::Missing(text), kong))
-    }
-
-    async fn existing_config(&self, token: &str) -> Outcome<(Config, AgentConfig, Installation)> {
-        let config = Config::load(Path::new(AGENT_CONFIG))?;
-        let located = config.kong()?;
-        let told = KongSection {
-            bin: Some(located.bin),
-            conf: Some(located.conf),
-            prefix: Some(located.prefix),
-            ..config.kong.clone()
-        };
-        if let Some(difference) = self.difference(&config, &told) {
-            return Err(conflict(format!("{AGENT_CONFIG} says that {difference}"), &config).into());
-        }
-
-        let file = if config.ephemeral && config.join_token.as_deref() != Some(token) {
-            let document = fs::read_to_string(AGENT_CONFIG)?.parse::<DocumentMut>();
-            let mut document =
-                document.map_err(|e| Fault::new(Code::CONFIG_INVALID, e.to_string()))?;
-            document["join_token"] = value(token);
-            AgentConfig::OtherToken(document.to_string())
-        } else {
-            AgentConfig::Current
-        };
-        Ok((config, file, discovery::kong(&told).await?))
-    }
-
-    /// The first setting of the machine that contradicts the command line.
-    fn difference(&self, config: &Config, kong: &KongSection) -> Option<String> {
-        if self.name.as_ref().is_some_and(|name| *name != config.node) {
-            return Some(format!("this machine is node {}", config.node));
-        }
-        if self
-            .group
-            .as_ref()
-            .is_some_and(|group| *group != config.group)
-        {
-            return Some(format!("this node is in group {}", config.group));
-        }
-        if self.ephemeral && !config.ephemeral {
-            return Some("this node is not ephemeral".into());
-        }
-
-        let paths = [
-            ("bin", &self.kong.bin, &kong.bin),
-            ("conf", &self.kong.conf, &kong.conf),
-            ("prefix", &self.kong.prefix, &kong.prefix),
-            ("nginx_conf", &self.kong.nginx_conf, &kong.nginx_conf),
-        ];
-        let (key, _, has) = paths
-            .into_iter()
-            .find(|(_, wanted, has)| wanted.is_some() && wanted != has)?;
-        Some(format!(
-            "kong.{key} is {}",
-            has.as_ref()
-                .map_or("not set".into(), |path| path.to_string_lossy())
-        ))
-    }
-}
-
 impl Node {
     fn certificates(&self) -> Result<Material, Fault> {
         Ok(Certificates::stored(&self.config)?.keys().material())
     }
 
-    async fn facts(&self, file: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
+    /// Checks the token, and collects what the plan depends on.
+    async fn gather_facts(&self, file: AgentConfig, kong: &Installation) -> Outcome<NodeFacts> {
         let config = &self.config;
-        let own = self.certificates()?;
+        let certificates = self.certificates()?;
         let is_running = Ledger::is_locked(&config.state_dir);
         if is_running && self.is_new {
             let message = format!(
                 "an agent with another configuration uses {}",
                 config.state_dir.display()
             );
-            return Err(conflict(message, config).into());
+            return Err(conflict_error(message, config).into());
         }
 
-        let is_certified = !own.chain.is_empty();
-        let is_foreign = if is_certified {
-            !self.token.is_from_cluster_of(&own).await?
+        let is_certified = !certificates.chain.is_empty();
+        let is_in_other_cluster = if is_certified {
+            !self.token.is_from_cluster_of(&certificates).await?
         } else {
-            self.names_others()
+            self.names_other_members()
         };
-        if is_foreign {
+        if is_in_other_cluster {
             let message = format!(
                 "this machine is node {} of another cluster than the token's",
                 config.node
             );
-            return Err(conflict(message, config).into());
+            return Err(conflict_error(message, config).into());
         }
         // A node with a certificate needs no token, so the same line still works after the token has expired.
         let stores_token = config.ephemeral && !matches!(file, AgentConfig::Current);
@@ -346,8 +220,8 @@ impl Node {
     }
 
     /// Whether agent.toml names members, and none of them is among the token's.
-    fn names_others(&self) -> bool {
-        let named = &self.config.control_plane;
+    fn names_other_members(&self) -> bool {
+        let configured_members = &self.config.control_plane;
         let is_in_token = |url: &String| {
             self.token
                 .token
@@ -355,18 +229,19 @@ impl Node {
                 .iter()
                 .any(|m| host_of(m) == host_of(url))
         };
-        !named.is_empty() && !named.iter().any(is_in_token)
+        !configured_members.is_empty() && !configured_members.iter().any(is_in_token)
     }
 
-    async fn view(&self) -> Result<NodeView, Fault> {
-        let own = self.certificates()?;
-        let known = self
+    /// Asks the cluster about this node, with the node's own certificate.
+    async fn fetch_view(&self) -> Result<NodeView, Fault> {
+        let certificates = self.certificates()?;
+        let urls = self
             .config
             .control_plane
             .iter()
             .chain(&self.token.token.members)
-            .chain(&own.members);
-        let members = known
+            .chain(&certificates.members);
+        let members = urls
             .map(|url| url.replacen("http://", "https://", 1))
             .collect();
 
@@ -374,7 +249,7 @@ impl Node {
             id: self.config.node.to_string(),
             with_modules: false,
         };
-        Client::of_machine(members, own)?
+        Client::of_machine(members, certificates)?
             .unary(NodeApi::get, request)
             .await
     }
@@ -394,7 +269,7 @@ impl Node {
 impl Role for Node {
     async fn join(&self) -> Result<(), Fault> {
         let state_dir = &self.config.state_dir;
-        // What an attempt under another name has left would be rejected as the state of another node.
+        // Delete the state of a failed attempt under another name, or the agent would reject it.
         let is_leftover = |name: &NodeId| self.is_new && *name != self.config.node;
         if Ledger::peek(state_dir)
             .is_ok_and(|state| state.spec.is_none() && state.node.as_ref().is_some_and(is_leftover))
@@ -403,11 +278,12 @@ impl Role for Node {
         }
 
         let had_state = machine::exists(state_dir);
-        let enrolled = boot_gate::enroll(&self.config).await;
-        if enrolled.is_err() && !had_state && self.certificates()?.chain.is_empty() {
+        let result = boot_gate::enroll(&self.config).await;
+        // A rejected token must leave the machine as it was.
+        if result.is_err() && !had_state && self.certificates()?.chain.is_empty() {
             let _kept = fs::remove_dir_all(state_dir);
         }
-        enrolled.map_err(|fault| self.explain(fault))
+        result.map_err(|fault| self.explain(fault))
     }
 
     fn take_over(&self) -> Result<(), Fault> {
@@ -452,7 +328,8 @@ impl Role for Node {
     }
 
     async fn ready(&self) -> Result<(), Fault> {
-        // The node also counts as live for a while after `join`, but only the daemon reports a link directory.
+        // The node also counts as live for a while after `join`, but only the daemon reports the
+        // generation of its spec.
         let is_live = |view: &NodeView| {
             view.observed_generation > 0
                 && matches!(
@@ -461,7 +338,7 @@ impl Role for Node {
                 )
         };
         loop {
-            match self.view().await {
+            match self.fetch_view().await {
                 Ok(view) if is_live(&view) => return Ok(()),
                 Err(fault)
                     if matches!(

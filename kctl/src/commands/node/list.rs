@@ -13,30 +13,30 @@ pub async fn run(ctx: &CommandContext) -> Outcome {
     let nodes = all_nodes(ctx).await?;
     ctx.printer.many(
         &nodes,
-        |n| format!("node/{}", n.id),
-        |_| node_table(sort_naturally(&nodes, |n| &n.id)),
+        |node| format!("node/{}", node.id),
+        |_| node_table(sort_naturally(&nodes, |node| &node.id)),
     )
 }
 
 pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
-    let row = |n: &NodeView| {
-        let plugins: Vec<_> = n
+    let row = |node: &NodeView| {
+        let plugins: Vec<_> = node
             .plugins
             .iter()
-            .map(|p| format!("{} {} {}", symbol(state_on(n, p)), p.name, p.version))
+            .map(|p| format!("{} {} {}", symbol(state_on(node, p)), p.name, p.version))
             .collect();
         vec![
-            n.id.clone(),
-            n.group.clone(),
-            with_symbol(&n.state),
-            format!("{} {}", n.kong_version, n.kong_state),
-            match (would_restart(n), n.ready) {
+            node.id.clone(),
+            node.group.clone(),
+            with_symbol(&node.state),
+            format!("{} {}", node.kong_version, node.kong_state),
+            match (would_restart(node), node.ready) {
                 (false, _) => "✖ would not restart",
                 (true, true) => "yes",
                 (true, false) => "no",
             }
             .into(),
-            or_dash(&n.agent_version),
+            or_dash(&node.agent_version),
             plugins.join(", "),
         ]
     };

@@ -2,7 +2,7 @@
 
 use kctl_shared::proto::v1::ReconcileRequest;
 
-use super::told;
+use super::print_result;
 use crate::cli::NodesArgs;
 use crate::client::NodeApi;
 use crate::command_context::CommandContext;
@@ -14,10 +14,10 @@ pub async fn run(ctx: &CommandContext, args: NodesArgs) -> Outcome {
         reason: args.why.reason.text,
         dry_run: args.why.dry_run,
     };
-    let done = ctx.client.unary(NodeApi::reconcile, request).await?;
-    told(
+    let response = ctx.client.unary(NodeApi::reconcile, request).await?;
+    print_result(
         ctx,
-        &done,
+        &response,
         args.why.dry_run,
         "asked to retry what failed; kctl node get shows the result",
     )

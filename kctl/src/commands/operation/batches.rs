@@ -1,4 +1,5 @@
-//! Commands that take the id of an operation or of a batch. A batch stands for all its operations.
+//! Finds, follows and prints the operations that an id stands for: one operation, or all of a batch.
+//! A batch is the set of operations of one command with several plugins.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
 
-use super::{describe, get, listed};
+use super::{describe, fetch_operation, fetch_operations};
 use crate::cli::ProgressStyle;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
@@ -20,25 +21,22 @@ const LIMIT: u32 = 100;
 /// # Errors
 /// `OPERATION_NOT_FOUND`.
 pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
-    match get(ctx, id).await {
+    match fetch_operation(ctx, id).await {
         Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
-            let found = of_batch(ctx, id).await?;
-            if found.is_empty() {
+            let operations = fetch_batch(ctx, id).await?;
+            if operations.is_empty() {
                 Err(CliError::Fault(fault))
             } else {
-                Ok(found)
+                Ok(operations)
             }
         }
-        found => Ok(vec![found?]),
+        result => Ok(vec![result?]),
     }
 }
 
 /// The operations of a batch; empty if the batch does not exist.
-///
-/// # Errors
-/// Those of the call.
-pub async fn of_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
-    listed(
+pub async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
+    fetch_operations(
         ctx,
         ListOperationsRequest {
             limit: LIMIT,
@@ -50,9 +48,6 @@ pub async fn of_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<Operatio
 }
 
 /// Follows the operations until `until` is true for each. Returns them in the same order.
-///
-/// # Errors
-/// Those of [`progress::follow_all`].
 pub async fn follow(
     ctx: &CommandContext,
     views: &[OperationView],
@@ -67,25 +62,22 @@ pub async fn follow(
             String::new()
         }
     };
-    let each: Vec<_> = views
+    let labels_and_ids: Vec<_> = views
         .iter()
         .map(|view| (label(view), view.id.clone()))
         .collect();
-    progress::follow_all(&ctx.client, &each, style, timeout, until).await
+    progress::follow_all(&ctx.client, &labels_and_ids, style, timeout, until).await
 }
 
 /// Prints the operations, for people or as JSON.
-///
-/// # Errors
-/// Of standard output.
 pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
     let describe = |view| ctx.client.advice(describe(&ctx.printer, view));
     match views {
         [view] => ctx.printer.one(view, &view.id, || describe(view)),
         _ => {
             let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
-            let all = json!({"batch": id, "operations": views});
-            ctx.printer.one(&all, &ids.join("\n"), || {
+            let output = json!({"batch": id, "operations": views});
+            ctx.printer.one(&output, &ids.join("\n"), || {
                 views.iter().map(describe).collect::<Vec<_>>().join("\n")
             })
         }

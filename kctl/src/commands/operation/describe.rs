@@ -15,7 +15,7 @@ use crate::progress::evidence;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
     let limit = printer.limit();
-    let mut out = head(view);
+    let mut out = describe_heading(view);
 
     let row = |step: &StepView| {
         let wave = if step.wave > 0 {
@@ -27,7 +27,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
             step.name.clone(),
             wave,
             with_symbol(&step.phase),
-            nodes(step, limit),
+            describe_nodes(step, limit),
         ]
     };
     out.push_str(&render_table(&build_table(
@@ -48,7 +48,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
             names(&view.absent)
         ));
     }
-    out.push_str(&waits(&view.waiting_on, limit));
+    out.push_str(&describe_waits(&view.waiting_on, limit));
 
     let mut lengths = view
         .steps
@@ -62,7 +62,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
 }
 
 /// The symbol of its phase. An operation that left nodes out gets no ✔.
-pub(super) fn mark(view: &OperationView) -> &'static str {
+pub(super) fn phase_symbol(view: &OperationView) -> &'static str {
     if view.succeeded_in_part() {
         "▲"
     } else {
@@ -70,9 +70,9 @@ pub(super) fn mark(view: &OperationView) -> &'static str {
     }
 }
 
-fn head(view: &OperationView) -> String {
+fn describe_heading(view: &OperationView) -> String {
     let plugins = view.plugins.join(",");
-    let mark = mark(view);
+    let mark = phase_symbol(view);
     let mut out = format!(
         "{} {plugins} {}   {mark} {}\n",
         view.kind, view.version, view.phase
@@ -99,7 +99,8 @@ fn head(view: &OperationView) -> String {
     out
 }
 
-fn nodes(step: &StepView, limit: usize) -> String {
+/// The NODES cell of a step: each node with its result, or only counts above `limit`.
+fn describe_nodes(step: &StepView, limit: usize) -> String {
     let nodes = sort_naturally(&step.nodes, |node| &node.node);
     let mut parts = Vec::new();
     if nodes.len() <= limit {
@@ -132,12 +133,12 @@ fn nodes(step: &StepView, limit: usize) -> String {
 }
 
 /// A line for each wait; above `limit`, one for each reason, with the time and message of its first node.
-fn waits(waits: &[WaitingOn], limit: usize) -> String {
+fn describe_waits(waits: &[WaitingOn], limit: usize) -> String {
     let line = |nodes: &str, wait: &WaitingOn| {
-        let on = format!("{nodes} {}", wait.reason);
+        let subject = format!("{nodes} {}", wait.reason);
         format!(
             "waiting on {} since {}: {}\n",
-            on.trim_start(),
+            subject.trim_start(),
             format_time(wait.since.as_ref()),
             wait.message
         )
@@ -150,7 +151,9 @@ fn waits(waits: &[WaitingOn], limit: usize) -> String {
     let mut reasons: BTreeMap<&str, (&WaitingOn, Vec<&str>)> = BTreeMap::new();
     for wait in waits {
         let (_, nodes) = reasons.entry(&wait.reason).or_insert((wait, Vec::new()));
-        nodes.extend(Some(wait.node.as_str()).filter(|node| !node.is_empty()));
+        if !wait.node.is_empty() {
+            nodes.push(&wait.node);
+        }
     }
     reasons
         .values()

@@ -21,7 +21,7 @@ pub enum Action {
     Abort,
 }
 
-fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
+fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: choose_request_id(&args.request_id)?,
         id: args.id.clone(),
@@ -33,9 +33,9 @@ fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
 pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
     let view = ctx
         .client
-        .unary(OperationApi::pause, request(&args)?)
+        .unary(OperationApi::pause, build_request(&args)?)
         .await?;
-    told(
+    print_effect(
         ctx,
         &view,
         &args,
@@ -45,7 +45,7 @@ pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
 
 pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
     let message = ExcuseRequest {
-        step_in: Some(request(&args)?),
+        step_in: Some(build_request(&args)?),
         node: node.clone(),
     };
     let view = ctx.client.unary(OperationApi::excuse, message).await?;
@@ -54,7 +54,7 @@ pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) 
     } else {
         String::new()
     };
-    told(
+    print_effect(
         ctx,
         &view,
         &args,
@@ -63,18 +63,18 @@ pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) 
 }
 
 /// The user named a batch, and `view` is the first of its operations.
-fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
+fn names_batch(view: &OperationView, args: &InterventionArgs) -> bool {
     view.batch == args.id
 }
 
-fn told(
+fn print_effect(
     ctx: &CommandContext,
     view: &OperationView,
     args: &InterventionArgs,
-    what: &str,
+    effect: &str,
 ) -> Outcome {
     ctx.printer.one(view, &view.id, || {
-        let named = if is_of_batch(view, args) {
+        let noun = if names_batch(view, args) {
             "batch"
         } else {
             "operation"
@@ -82,44 +82,40 @@ fn told(
         if args.why.dry_run {
             describe(&ctx.printer, view)
         } else {
-            format!("{named} {} {}\n", args.id, ctx.client.advice(what))
+            format!("{noun} {} {}\n", args.id, ctx.client.advice(effect))
         }
     })
 }
 
-/// An abort succeeds when everything is as it was before the operation.
+/// Sends the intervention and follows the operation. An abort succeeds when everything is as it
+/// was before the operation.
 pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
-    let step_in = request(&args.step_in)?;
-    let (view, effect) = match action {
-        Action::Resume => (
-            ctx.client.unary(OperationApi::resume, step_in).await?,
-            "continues",
-        ),
-        Action::Promote => (
-            ctx.client.unary(OperationApi::promote, step_in).await?,
-            "promoted",
-        ),
+    let step_in = build_request(&args.step_in)?;
+    let client = &ctx.client;
+    let view = match action {
+        Action::Resume => client.unary(OperationApi::resume, step_in).await?,
+        Action::Promote => client.unary(OperationApi::promote, step_in).await?,
         Action::Retry { failed_only } => {
             let request = RetryRequest {
                 step_in: Some(step_in),
                 failed_only,
             };
-            (
-                ctx.client.unary(OperationApi::retry, request).await?,
-                "is retried",
-            )
+            client.unary(OperationApi::retry, request).await?
         }
-        Action::Abort => (
-            ctx.client.unary(OperationApi::abort, step_in).await?,
-            "called off",
-        ),
+        Action::Abort => client.unary(OperationApi::abort, step_in).await?,
     };
     if args.detach || args.step_in.why.dry_run {
-        return told(ctx, &view, &args.step_in, effect);
+        let effect = match action {
+            Action::Resume => "continues",
+            Action::Promote => "promoted",
+            Action::Retry { .. } => "is retried",
+            Action::Abort => "called off",
+        };
+        return print_effect(ctx, &view, &args.step_in, effect);
     }
 
-    let views = if is_of_batch(&view, &args.step_in) {
-        batches::of_batch(ctx, &view.batch).await?
+    let views = if names_batch(&view, &args.step_in) {
+        batches::fetch_batch(ctx, &view.batch).await?
     } else {
         vec![view]
     };

@@ -10,19 +10,19 @@ use crate::output::{Table, build_table, format_time, or_dash};
 pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::of(&views);
-    lines.retain(|l| node.is_none_or(|n| l.node == n));
+    lines.retain(|line| node.is_none_or(|n| line.node == n));
     ctx.printer
         .many(&lines, |line| line.what.clone(), |_| table(&lines))
 }
 
 fn table(lines: &[Line]) -> Table {
-    let row = |l: &Line| {
-        let why = format!("{} {}", l.code, l.message);
+    let row = |line: &Line| {
+        let why = format!("{} {}", line.code, line.message);
         vec![
-            format_time(l.at.as_ref()),
-            or_dash(&l.step),
-            or_dash(&l.node),
-            l.what.clone(),
+            format_time(line.at.as_ref()),
+            or_dash(&line.step),
+            or_dash(&line.node),
+            line.what.clone(),
             why.trim().to_owned(),
         ]
     };

@@ -6,11 +6,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
 
-use super::listed;
+use super::fetch_operations;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 
-/// A shorter prefix is more likely a slip, or an empty variable, than a choice.
+/// A shorter prefix is probably a typo or an empty shell variable.
 const MIN_PREFIX: usize = 4;
 const CANDIDATES_SHOWN: usize = 10;
 
@@ -24,38 +24,39 @@ pub enum Purpose {
 
 /// # Errors
 /// `OPERATION_NOT_FOUND`, also if several match; `OPERATION_ENDED`; those of the call.
-pub async fn resolve(ctx: &CommandContext, given: &str, purpose: Purpose) -> Outcome<String> {
-    if let Ok(id) = uuid::Uuid::parse_str(given) {
+pub async fn resolve(ctx: &CommandContext, argument: &str, purpose: Purpose) -> Outcome<String> {
+    if let Ok(id) = uuid::Uuid::parse_str(argument) {
         return Ok(id.to_string());
     }
 
     // In a large fleet the ended operations are many megabytes, so they are fetched only if no running one has the name.
-    let request = |running| ListOperationsRequest {
+    let all_request = ListOperationsRequest {
         limit: u32::MAX,
-        running,
-        batch: String::new(),
+        ..ListOperationsRequest::default()
     };
-    let running = listed(ctx, request(true)).await?;
-    let named = running
+    let running_request = ListOperationsRequest {
+        running: true,
+        ..all_request.clone()
+    };
+    let running = fetch_operations(ctx, running_request).await?;
+    let candidates = running
         .iter()
-        .filter(|view| is_of(view, given))
-        .map(|view| (view.id.as_str(), summary(view)));
-    if let Some(id) = only(given, named.collect())? {
+        .filter(|view| changes_plugin(view, argument))
+        .map(|view| (view.id.as_str(), summarize(view)));
+    if let Some(id) = pick_unique(argument, candidates.collect())? {
         return Ok(id);
     }
-    Ok(among_all(
-        &listed(ctx, request(false)).await?,
-        given,
-        purpose,
-    )?)
+
+    let all = fetch_operations(ctx, all_request).await?;
+    Ok(resolve_among(&all, argument, purpose)?)
 }
 
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be called `cafe`.
-fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<String, Fault> {
-    if let Some(newest) = all.iter().find(|view| is_of(view, given)) {
+fn resolve_among(all: &[OperationView], argument: &str, purpose: Purpose) -> Result<String, Fault> {
+    if let Some(newest) = all.iter().find(|view| changes_plugin(view, argument)) {
         if purpose == Purpose::Change && newest.has_ended() {
             let message = format!(
-                "{given} has no running operation; its newest has ended as {}",
+                "{argument} has no running operation; its newest has ended as {}",
                 newest.phase
             );
             return Err(Fault::new(Code::OPERATION_ENDED, message)
@@ -64,26 +65,26 @@ fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<Str
         return Ok(newest.id.clone());
     }
 
-    let prefix = given.to_ascii_lowercase();
-    let operations = all.iter().map(|view| (view.id.as_str(), summary(view)));
+    let prefix = argument.to_ascii_lowercase();
+    let operations = all.iter().map(|view| (view.id.as_str(), summarize(view)));
     let batches = all
         .iter()
         .map(|view| (view.batch.as_str(), "a batch".to_owned()));
-    let matching = operations
+    let candidates = operations
         .chain(batches)
         .filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
-    only(given, matching.collect())?.ok_or_else(|| {
-        Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {given:?}")).hint(format!(
+    pick_unique(argument, candidates.collect())?.ok_or_else(|| {
+        Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {argument:?}")).hint(format!(
             "give a plugin's name, or at least {MIN_PREFIX} characters of an id from kctl operation list"
         ))
     })
 }
 
-fn is_of(view: &OperationView, plugin: &str) -> bool {
+fn changes_plugin(view: &OperationView, plugin: &str) -> bool {
     view.plugins.iter().any(|name| name == plugin)
 }
 
-fn summary(view: &OperationView) -> String {
+fn summarize(view: &OperationView) -> String {
     format!(
         "{} {} {} in group {}, {}",
         view.kind,
@@ -94,14 +95,18 @@ fn summary(view: &OperationView) -> String {
     )
 }
 
-/// The id of the one candidate, if there is one.
-fn only(given: &str, candidates: BTreeMap<&str, String>) -> Result<Option<String>, Fault> {
+/// Returns the id of the only candidate, and fails if there are several. `candidates` maps each id
+/// to its description.
+fn pick_unique(
+    argument: &str,
+    candidates: BTreeMap<&str, String>,
+) -> Result<Option<String>, Fault> {
     if candidates.len() <= 1 {
         return Ok(candidates.into_keys().next().map(str::to_owned));
     }
 
     let mut message = format!(
-        "{given:?} is ambiguous; it matches {} ids:",
+        "{argument:?} is ambiguous; it matches {} ids:",
         candidates.len()
     );
     message.extend(
@@ -121,7 +126,7 @@ fn only(given: &str, candidates: BTreeMap<&str, String>) -> Result<Option<String
 mod tests {
     use super::*;
 
-    fn ended(id: &str, plugin: &str, batch: &str) -> OperationView {
+    fn ended_operation(id: &str, plugin: &str, batch: &str) -> OperationView {
         OperationView {
             id: id.into(),
             plugins: vec![plugin.into()],
@@ -134,11 +139,12 @@ mod tests {
     #[test]
     fn a_name_wins_over_a_prefix_and_a_batch_counts_once() {
         let all = [
-            ended("cafe1", "one", "beef0"),
-            ended("cafe2", "two", "beef0"),
-            ended("dddd3", "cafe", ""),
+            ended_operation("cafe1", "one", "beef0"),
+            ended_operation("cafe2", "two", "beef0"),
+            ended_operation("dddd3", "cafe", ""),
         ];
-        let read = |given| among_all(&all, given, Purpose::Read).map_err(|fault| fault.code);
+        let read =
+            |argument| resolve_among(&all, argument, Purpose::Read).map_err(|fault| fault.code);
 
         assert_eq!(read("cafe").as_deref(), Ok("dddd3"));
         assert_eq!(read("CAFE2").as_deref(), Ok("cafe2"));

@@ -15,7 +15,7 @@ use super::summary::describe_install;
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::client::{OperationApi, PluginApi};
 use crate::command_context::CommandContext;
-use crate::commands::operation::{describe, get};
+use crate::commands::operation::{describe, fetch_operation};
 use crate::fail::Outcome;
 use crate::progress;
 use crate::query::{self, get_plugin};
@@ -41,7 +41,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         });
     }
 
-    let removal = ensure_disabled(get(ctx, &plugin.operation).await?)?;
+    let removal = ensure_disabled(fetch_operation(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
         request_id: choose_request_id(&flow.request_id)?,
         id: removal.id,

@@ -150,7 +150,7 @@ async fn check_source_group(ctx: &CommandContext, source: &PluginView) -> Outcom
         limit: u32::MAX,
         ..ListOperationsRequest::default()
     };
-    let newest = operation::listed(ctx, request)
+    let newest = operation::fetch_operations(ctx, request)
         .await?
         .into_iter()
         .find(|o| o.group == *group && o.plugins.contains(name));

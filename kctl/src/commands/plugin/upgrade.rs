@@ -17,7 +17,7 @@ use super::release;
 use super::source::Terminal;
 use crate::cli::{InstallArgs, SourceArgs};
 use crate::command_context::CommandContext;
-use crate::commands::config;
+use crate::commands::config::apply;
 use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
 use crate::query::{get_plugin, group_plugins};
@@ -95,7 +95,7 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         args.target.nodes = common_nodes(&plugins)?;
         args.target.all_nodes = args.target.nodes.is_empty();
     }
-    config::install_and_apply(ctx, args, request).await
+    apply::install_and_apply(ctx, args, request).await
 }
 
 /// Lists the plugins of the target group. Fails unless the first argument names one of them.

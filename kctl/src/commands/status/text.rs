@@ -1,4 +1,6 @@
-//! The status for people. Its length does not grow with the fleet, unless the format is wide.
+//! Renders `kctl status` as text: problems first, then members, nodes, plugins and operations.
+//!
+//! Long lists are summarised, so the text does not grow with the fleet unless the format is wide.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,40 +11,40 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
 use kctl_shared::word::{Tone, mark};
 
-use crate::commands::cluster::status;
-use crate::commands::node::list;
+use crate::commands::cluster::status::member_table;
+use crate::commands::node::list::node_table;
 use crate::commands::operation;
-use crate::commands::plugin::list;
+use crate::commands::plugin::list::plugin_table;
 use crate::output::{Printer, count_states, prefix_lines, sort_naturally};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
-    let members = view
-        .cluster
-        .as_ref()
-        .map(|c| printer.table(&status::member_table(c)) + "\n")
-        .unwrap_or_default();
-    let mut out = problems(&view.attention, printer.limit());
-    out.push_str(&format!("{members}{}", nodes(printer, view)));
-    if !view.plugins.is_empty() {
-        out.push_str(&format!(
-            "\n{}",
-            printer.table(&list::plugin_table(&view.plugins, &view.nodes, false))
-        ));
+    let mut out = describe_problems(&view.attention, printer.limit());
+    if let Some(cluster) = &view.cluster {
+        out.push_str(&printer.table(&member_table(cluster)));
+        out.push('\n');
     }
-    out.push_str(&fallbacks(&view.nodes));
-    let found = attention::by_hand(view);
-    if !found.is_empty() {
+    out.push_str(&describe_nodes(printer, view));
+    if !view.plugins.is_empty() {
+        let wide = false;
+        out.push('\n');
+        out.push_str(&printer.table(&plugin_table(&view.plugins, &view.nodes, wide)));
+    }
+
+    out.push_str(&describe_fallbacks(&view.nodes));
+    let unmanaged = attention::by_hand(view);
+    if !unmanaged.is_empty() {
         out.push_str("\nINSTALLED BY HAND\n");
-        out.extend(found.into_iter().map(by_hand));
+        out.extend(unmanaged.into_iter().map(describe_unmanaged));
     }
     let external = attention::external(view);
     if !external.is_empty() {
         out.push_str("\nEXTERNAL PLUGINS\n");
-        out.extend(
-            external.into_iter().map(|mut plugin| {
-                format!("  · {}   a plugin server runs it\n", spread(&mut plugin))
-            }),
-        );
+        out.extend(external.into_iter().map(|mut plugin| {
+            format!(
+                "  · {}   a plugin server runs it\n",
+                describe_versions_and_nodes(&mut plugin)
+            )
+        }));
     }
 
     let mut running: Vec<_> = view.operations.iter().collect();
@@ -53,32 +55,36 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     out
 }
 
-fn problems(list: &[AttentionView], limit: usize) -> String {
-    if list.is_empty() {
+fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
+    if problems.is_empty() {
         return "✔ Nothing needs attention.\n\n".into();
     }
 
     // Messages may differ on every node. One of each code comes first, so that a common problem does not hide a rare one.
     let mut codes = BTreeSet::new();
     let (firsts, repeats): (Vec<_>, Vec<_>) =
-        (0..list.len()).partition(|at| codes.insert(&list[*at].code));
+        (0..problems.len()).partition(|index| codes.insert(&problems[*index].code));
     let shown: BTreeSet<_> = firsts.into_iter().chain(repeats).take(limit).collect();
 
     let mut out = "NEEDS ATTENTION\n".to_owned();
-    out.extend(shown.iter().map(|at| problem(&list[*at], limit)));
-    if list.len() > shown.len() {
+    out.extend(
+        shown
+            .iter()
+            .map(|index| describe_problem(&problems[*index], limit)),
+    );
+    if problems.len() > shown.len() {
         out.push_str(&format!(
             "  and {} more: kctl status -o wide\n",
-            list.len() - shown.len()
+            problems.len() - shown.len()
         ));
     }
     out + "\n"
 }
 
-fn problem(item: &AttentionView, limit: usize) -> String {
+fn describe_problem(item: &AttentionView, limit: usize) -> String {
     let mark = if item.is_grave() { "✖" } else { "▲" };
     let nodes = sort_naturally(&item.nodes, |node| node);
-    let on = if nodes.is_empty() {
+    let subject = if nodes.is_empty() {
         String::new()
     } else {
         format!("{}: ", names(&nodes))
@@ -95,23 +101,24 @@ fn problem(item: &AttentionView, limit: usize) -> String {
         _ => item.fix.clone(),
     };
     format!(
-        "  {mark} {on}{}   {}\n      fix: {fix}\n",
+        "  {mark} {subject}{}   {}\n      fix: {fix}\n",
         item.message, item.code
     )
 }
 
-fn nodes(printer: &Printer, view: &StatusView) -> String {
+/// Lists every node of a small fleet. A large one gets counts, and rows for unusual nodes only.
+fn describe_nodes(printer: &Printer, view: &StatusView) -> String {
     let all = sort_naturally(&view.nodes, |node| &node.id);
     let limit = printer.limit();
     if all.len() <= limit {
-        return printer.table(&list::node_table(all));
+        return printer.table(&node_table(all));
     }
 
     let states = count_states(all.iter().map(|node| node.state.as_str()));
     let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
-    let exceptions = exceptions(all, &view.attention);
+    let exceptions = rank_exceptions(all, &view.attention);
     if !exceptions.is_empty() {
-        out.push_str(&printer.table(&list::node_table(exceptions.iter().copied().take(limit))));
+        out.push_str(&printer.table(&node_table(exceptions.iter().copied().take(limit))));
     }
     if exceptions.len() > limit {
         out.push_str(&format!(
@@ -122,15 +129,32 @@ fn nodes(printer: &Printer, view: &StatusView) -> String {
     out + "all nodes: kctl node list\n"
 }
 
+/// Orders nodes by their most urgent problem. Errors and warnings hold the number of nodes that
+/// have the same problem.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Error(usize),
+    Warning(usize),
+    NoProblem,
+}
+
 /// The nodes that a person should look at: errors before warnings, and rare problems before common ones.
-fn exceptions<'a>(mut nodes: Vec<&'a NodeView>, problems: &[AttentionView]) -> Vec<&'a NodeView> {
-    let mut affected: BTreeMap<&str, usize> = BTreeMap::new();
+fn rank_exceptions<'a>(
+    mut nodes: Vec<&'a NodeView>,
+    problems: &[AttentionView],
+) -> Vec<&'a NodeView> {
+    let mut node_count_by_code: BTreeMap<&str, usize> = BTreeMap::new();
     for problem in problems {
-        *affected.entry(&problem.code).or_default() += problem.nodes.len();
+        *node_count_by_code.entry(&problem.code).or_default() += problem.nodes.len();
     }
     let mut ranks = BTreeMap::new();
     for problem in problems {
-        let rank = (!problem.is_grave(), affected[problem.code.as_str()]);
+        let count = node_count_by_code[problem.code.as_str()];
+        let rank = if problem.is_grave() {
+            Rank::Error(count)
+        } else {
+            Rank::Warning(count)
+        };
         for node in &problem.nodes {
             let best = ranks.entry(node.as_str()).or_insert(rank);
             *best = rank.min(*best);
@@ -142,7 +166,7 @@ fn exceptions<'a>(mut nodes: Vec<&'a NodeView>, problems: &[AttentionView]) -> V
         ranks
             .get(node.id.as_str())
             .copied()
-            .unwrap_or((true, usize::MAX))
+            .unwrap_or(Rank::NoProblem)
     });
     nodes
 }
@@ -155,45 +179,40 @@ fn is_unusual(node: &NodeView) -> bool {
 }
 
 /// The containers that started while no member answered.
-fn fallbacks(nodes: &[NodeView]) -> String {
-    let mut started: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+fn describe_fallbacks(nodes: &[NodeView]) -> String {
+    let mut nodes_by_message: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in sort_naturally(nodes, |node| &node.id) {
         for condition in node
             .conditions
             .iter()
             .filter(|condition| condition.code == Code::FALLBACK_USED)
         {
-            started
+            nodes_by_message
                 .entry(&condition.message)
                 .or_default()
                 .push(&node.id);
         }
     }
 
-    let title = if started.is_empty() {
-        ""
-    } else {
-        "\nSTARTED WITHOUT MEMBERS\n"
-    };
-    title.to_owned()
-        + &prefix_lines(
-            "  · ",
-            started
-                .iter()
-                .map(|(message, nodes)| format!("{}: {message}", names(nodes))),
-        )
+    if nodes_by_message.is_empty() {
+        return String::new();
+    }
+    let lines = nodes_by_message
+        .iter()
+        .map(|(message, nodes)| format!("{}: {message}", names(nodes)));
+    "\nSTARTED WITHOUT MEMBERS\n".to_owned() + &prefix_lines("  · ", lines)
 }
 
-fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {
+fn describe_unmanaged(mut plugin: UnmanagedPlugin<'_>) -> String {
     format!(
         "  ? {}   let kctl manage it: {}\n",
-        spread(&mut plugin),
+        describe_versions_and_nodes(&mut plugin),
         plugin.adopt()
     )
 }
 
 /// Name and versions of the plugin, and its nodes, which this sorts.
-fn spread(plugin: &mut UnmanagedPlugin<'_>) -> String {
+fn describe_versions_and_nodes(plugin: &mut UnmanagedPlugin<'_>) -> String {
     alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
     let versions = plugin
         .versions
@@ -237,7 +256,7 @@ mod tests {
         }
     }
 
-    fn text(mut view: StatusView, format: Format) -> String {
+    fn render(mut view: StatusView, format: Format) -> String {
         view.attention = attention::list(&view);
         describe(
             &Printer {
@@ -248,7 +267,7 @@ mod tests {
         )
     }
 
-    fn rows(text: &str) -> Vec<&str> {
+    fn listed_nodes(text: &str) -> Vec<&str> {
         text.lines()
             .filter(|line| line.starts_with("kong-"))
             .filter_map(|line| line.split(' ').next())
@@ -258,7 +277,7 @@ mod tests {
     #[test]
     fn a_small_fleet_is_listed_in_natural_order() {
         let expected: Vec<_> = (1..=12).map(|number| format!("kong-{number}")).collect();
-        assert_eq!(rows(&text(fleet(12), Format::Table)), expected);
+        assert_eq!(listed_nodes(&render(fleet(12), Format::Table)), expected);
     }
 
     #[test]
@@ -268,15 +287,11 @@ mod tests {
         let version = "1.0.0".to_owned();
         let stage = "Enabled".to_owned();
         for node in &mut view.nodes {
-            let name = name.clone();
-            let version = version.clone();
-            let stage = stage.clone();
-            let state = "healthy".into();
             node.plugins.push(NodePluginView {
-                name,
-                version,
-                stage,
-                state,
+                name: name.clone(),
+                version: version.clone(),
+                stage: stage.clone(),
+                state: "healthy".into(),
                 ..NodePluginView::default()
             });
         }
@@ -288,12 +303,12 @@ mod tests {
             nodes_total: 2,
             ..PluginView::default()
         });
-        let healthy = text(view.clone(), Format::Table);
+        let healthy = render(view.clone(), Format::Table);
         assert!(healthy.contains("✔ Enabled  2/2"), "{healthy}");
         assert!(!healthy.contains('✖'), "{healthy}");
 
         view.nodes[1].kong_state = "down".into();
-        let shown = text(view, Format::Table);
+        let shown = render(view, Format::Table);
         for part in ["✔ guard 1.0.0\nkong-2", "✖ guard 1.0.0", "▲ degraded  1/2"] {
             assert!(shown.contains(part), "{part} is not in {shown}");
         }
@@ -310,15 +325,15 @@ mod tests {
             node.state = "Lost".into();
         }
 
-        let summary = text(view.clone(), Format::Table);
+        let summary = render(view.clone(), Format::Table);
         assert!(
             summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"),
             "{summary}"
         );
         assert!(summary.contains("kong-9, kong-10: "), "{summary}");
         assert!(summary.contains("kctl node list"), "{summary}");
-        assert_eq!(rows(&summary), ["kong-9", "kong-10"]);
-        assert_eq!(rows(&text(view, Format::Wide)).len(), 10_000);
+        assert_eq!(listed_nodes(&summary), ["kong-9", "kong-10"]);
+        assert_eq!(listed_nodes(&render(view, Format::Wide)).len(), 10_000);
     }
 
     #[test]
@@ -336,16 +351,14 @@ mod tests {
                 code: code.into(),
                 message: format!("see {}.log", node.id),
             });
-            let node = node.id.clone();
-            let status = "pending".into();
             waiting_on.push(WaitingOn {
-                node: node.clone(),
+                node: node.id.clone(),
                 reason: "NODE_HELD".into(),
                 ..WaitingOn::default()
             });
             step.nodes.push(NodeStepView {
-                node,
-                status,
+                node: node.id.clone(),
+                status: "pending".into(),
                 ..NodeStepView::default()
             });
         }
@@ -355,7 +368,7 @@ mod tests {
             ..OperationView::default()
         });
 
-        let summary = text(view, Format::Table);
+        let summary = render(view, Format::Table);
         assert!(summary.lines().count() < 80, "{summary}");
         assert!(summary.lines().all(|line| line.len() < 250), "{summary}");
         for part in [
@@ -366,6 +379,6 @@ mod tests {
         ] {
             assert!(summary.contains(part), "{part} is not in {summary}");
         }
-        assert_eq!(rows(&summary)[0], "kong-9999");
+        assert_eq!(listed_nodes(&summary)[0], "kong-9999");
     }
 }

@@ -1,4 +1,5 @@
-//! Logs the caller in at the first member, and creates the lines for the other machines.
+//! The last steps on a cluster's first member: logs the user in as administrator, and creates the
+//! commands with which other machines join.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,28 +14,35 @@ use serde::Serialize;
 
 use crate::cli::{Global, LoginArgs};
 use crate::client::Client;
-use crate::commands::auth;
+use crate::commands::auth::{self, token};
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
 use crate::query;
 use crate::setup::join_command;
 use crate::setup::service::POLL;
 
-const HOUR_MS: u64 = 3_600_000;
+const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 /// Enough for a cluster of five.
-const MEMBERS: u32 = 4;
-const NODES: u32 = 100;
+const MEMBER_TOKEN_USES: u32 = 4;
+const NODE_TOKEN_USES: u32 = 100;
 
-/// A client with the token of a stored context that administers the member at `url`, which has `own` certificates.
-pub async fn administrator(url: &str, own: &Material) -> Outcome<Option<Client>> {
-    let stored = context::file()?.contexts.into_values();
-    for known in
-        stored.filter(|known| known.token.is_some() && known.endpoints.iter().any(|e| e == url))
-    {
+/// Looks for a stored context whose token has administrator's rights at `url`, and returns its
+/// client. `certificates` are those of the member there.
+pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Option<Client>> {
+    let stored_contexts = context::file()?.contexts.into_values();
+    for stored_context in stored_contexts {
+        if stored_context.token.is_none()
+            || !stored_context
+                .endpoints
+                .iter()
+                .any(|endpoint| endpoint == url)
+        {
+            continue;
+        }
         let client = Client::new(Context {
             endpoints: vec![url.into()],
-            ca: Some(own.trusted.clone()),
-            ..known
+            ca: Some(certificates.trusted.clone()),
+            ..stored_context
         })?;
         if query::who_am_i(&client)
             .await
@@ -64,14 +72,14 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
             match auth::login(global, args).await {
                 // The leader writes the file before it commits the token, and deletes a used one only later.
                 Err(CliError::Fault(fault)) if fault.code.is_about(Topic::Token) => {}
-                done => return done,
+                outcome => return outcome,
             }
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
-pub fn not_logged_in(url: &str) -> Fault {
+pub fn not_logged_in_error(url: &str) -> Fault {
     Fault::new(
         Code::CREDENTIALS_REQUIRED,
         "the member works, but you are not logged in and it does not lead",
@@ -90,27 +98,27 @@ pub struct Invitations {
 
 impl Invitations {
     pub async fn create(client: &Client) -> Result<Self, Fault> {
-        let command = async |role: JoinRole, uses| {
+        let create_join_command = async |role: JoinRole, uses| {
             let request = CreateTokenRequest {
                 role: role.into(),
-                ttl_ms: HOUR_MS,
+                ttl_ms: JOIN_TOKEN_TTL_MS,
                 uses,
                 ..CreateTokenRequest::default()
             };
-            auth::create(client, request)
+            token::create(client, request)
                 .await
                 .map(|new| join_command(role, "", &new.token))
         };
         Ok(Self {
-            member_command: command(JoinRole::Member, MEMBERS).await?,
-            node_command: command(JoinRole::Node, NODES).await?,
+            member_command: create_join_command(JoinRole::Member, MEMBER_TOKEN_USES).await?,
+            node_command: create_join_command(JoinRole::Node, NODE_TOKEN_USES).await?,
         })
     }
 
     pub fn text(&self) -> String {
         format!(
-            "\nOn each further member, as root (up to {MEMBERS}; three members survive the loss of one):\n  {}\n\n\
-             On each Kong node, as root (up to {NODES}):\n  {}\n\n\
+            "\nOn each further member, as root (up to {MEMBER_TOKEN_USES}; three members survive the loss of one):\n  {}\n\n\
+             On each Kong node, as root (up to {NODE_TOKEN_USES}):\n  {}\n\n\
              Both lines are secret and work for one hour. For new ones: kctl cluster token create, kctl node token create\n",
             self.member_command, self.node_command
         )

@@ -26,7 +26,7 @@ use crate::progress;
 use crate::setup::machine::not_written;
 
 /// Time limit for the first answer. The user's context may be that of another cluster, which is gone.
-const ANSWER: Duration = Duration::from_secs(5);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct LocalPlugins {
@@ -54,7 +54,7 @@ impl LocalPlugins {
                 Fault::new(Code::PLUGIN_BUSY, message).hint("finish it first: kctl status --local")
             );
         }
-        check_trees(root, &state)?;
+        check_tree_owners(root, &state)?;
         Ok(Some(Self { directory, state }))
     }
 
@@ -70,12 +70,15 @@ impl LocalPlugins {
             record.take_over(self.state.clone())
         });
 
-        let aside = format!("state.{}", jiff::Timestamp::now().as_second());
-        let put_aside = |place: Place| {
-            durable::rename("takeover", &place.pinned(), &place.beside(aside).pinned())
-        };
+        let backup_name = format!("state.{}", jiff::Timestamp::now().as_second());
         Place::to_change(&state)
-            .and_then(put_aside)
+            .and_then(|place| {
+                durable::rename(
+                    "takeover",
+                    &place.pinned(),
+                    &place.beside(backup_name).pinned(),
+                )
+            })
             .map_err(|e| not_written(&state, &e))
     }
 
@@ -85,11 +88,12 @@ impl LocalPlugins {
             id: node.to_string(),
             with_modules: false,
         };
-        let view = tokio::time::timeout(ANSWER, client.unary(NodeApi::get, request)).await;
+        let view =
+            tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, client.unary(NodeApi::get, request)).await;
         let view =
             view.map_err(|_| Fault::new(Code::UNREACHABLE, "no member of your context answers"))??;
 
-        let is_ours = |name: &str| {
+        let is_local_plugin = |name: &str| {
             self.state
                 .proven
                 .listed
@@ -99,30 +103,31 @@ impl LocalPlugins {
         for found in view
             .found
             .iter()
-            .filter(|found| !found.method.is_empty() && is_ours(&found.name))
+            .filter(|found| !found.method.is_empty() && is_local_plugin(&found.name))
         {
             let (_, accepted) =
                 adopt::start(client, node.as_str(), &found.name, &FlowArgs::default()).await?;
-            let Some(begun) = accepted.operation else {
+            let Some(operation) = accepted.operation else {
                 continue;
             };
-            let ended = progress::follow(
+            let final_view = progress::follow(
                 client,
-                &begun.id,
+                &operation.id,
                 ProgressStyle::None,
                 None,
                 progress::is_done,
             )
             .await?;
-            progress::verdict(client, &ended)?;
+            progress::verdict(client, &final_view)?;
         }
         Ok(())
     }
 }
 
-/// Another user's ledger must not make the agent install rocks into a tree of root.
-fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
-    let Some(author) = find_other_owner(root) else {
+/// Fails unless every LuaRocks tree in the ledger belongs to the ledger's owner. Otherwise that user
+/// could make the agent install rocks into a tree of root.
+fn check_tree_owners(root: &Path, state: &LedgerState) -> Result<(), Fault> {
+    let Some(ledger_owner) = find_other_owner(root) else {
         return Ok(());
     };
     for (plugin, release) in &state.proven.listed {
@@ -130,12 +135,12 @@ fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
             continue;
         };
         if find_other_owner(&tree.join("share/lua/5.1"))
-            .is_none_or(|owner| owner.user != author.user)
+            .is_none_or(|owner| owner.user != ledger_owner.user)
         {
             let message = format!(
                 "{plugin} is in the tree {}, which does not belong to user {}; nothing was changed",
                 tree.display(),
-                author.user
+                ledger_owner.user
             );
             return Err(Fault::new(Code::TREE_NOT_WRITABLE, message)
                 .hint(format!("as that user: kctl plugin remove {plugin} --local")));
@@ -145,7 +150,7 @@ fn check_trees(root: &Path, state: &LedgerState) -> Result<(), Fault> {
 }
 
 /// What is left to do if [`LocalPlugins::adopt`] did not run, or failed.
-pub fn not_adopted(node: &NodeId) -> String {
+pub fn not_adopted_warning(node: &NodeId) -> String {
     format!(
         "the plugins from --local keep running, but the cluster does not manage them yet. Where you are logged in: kctl node adopt {node}"
     )

@@ -1,0 +1,113 @@
+//! `kctl auth token create | list | revoke`, and the creation of join tokens for machines.
+
+use kctl_shared::certificate::JoinRole;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{
+    CreateTokenRequest, ListTokensRequest, NewToken, RevokeTokenRequest, TokenView,
+};
+use kctl_shared::time::millis;
+
+use crate::cli::{JoinTokenArgs, TokenCommand};
+use crate::client::{AuthApi, Client};
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::output::{Table, build_table, format_time};
+use crate::setup::join_command;
+
+pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
+    match command {
+        TokenCommand::Create(args) => {
+            let request = CreateTokenRequest {
+                role: args.role,
+                group: args.group,
+                ttl_ms: millis(args.life.ttl),
+                uses: 0,
+                name: args.name,
+                reason: args.life.reason.text,
+            };
+            let new_token = create(&ctx.client, request).await?;
+            ctx.printer
+                .one(&new_token, &format!("token/{}", new_token.id), || {
+                    format!("{}\n", new_token.token)
+                })
+        }
+        TokenCommand::List => {
+            let tokens = ctx
+                .client
+                .unary(AuthApi::list_tokens, ListTokensRequest {})
+                .await?
+                .tokens;
+            ctx.printer.many(
+                &tokens,
+                |token| format!("token/{}", token.id),
+                |_| table(&tokens),
+            )
+        }
+        TokenCommand::Revoke { id, reason } => {
+            let request = RevokeTokenRequest {
+                id: id.strip_prefix("token/").unwrap_or(&id).to_owned(),
+                reason: reason.text,
+            };
+            let token = ctx.client.unary(AuthApi::revoke_token, request).await?;
+            ctx.printer.one(&token, &format!("token/{}", token.id), || {
+                format!("✔ revoked {}\n", token.id)
+            })
+        }
+    }
+}
+
+pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewToken, Fault> {
+    // A retry after a lost response creates a second token. That is harmless: the secret of the
+    // first was lost with the response, and the token expires.
+    client.unary(AuthApi::create_token, request).await
+}
+
+fn table(tokens: &[TokenView]) -> Table {
+    let row = |token: &TokenView| {
+        let used = match token.uses {
+            0 => "-".into(),
+            kctl_shared::certificate::UNLIMITED_USES => token.used.to_string(),
+            uses => format!("{} of {uses}", token.used),
+        };
+        let group = if token.group.is_empty() {
+            "all".into()
+        } else {
+            token.group.clone()
+        };
+        vec![
+            token.id.clone(),
+            token.name.clone(),
+            token.role.clone(),
+            group,
+            token.state.clone(),
+            used,
+            format_time(token.expires_at.as_ref()),
+        ]
+    };
+    build_table(
+        &["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"],
+        tokens.iter().map(row),
+    )
+}
+
+/// `kctl node token create` and `kctl cluster token create`: creates a join token, and prints the
+/// command with which a machine uses it.
+pub async fn create_join_token(
+    ctx: &CommandContext,
+    role: JoinRole,
+    args: JoinTokenArgs,
+) -> Outcome {
+    let request = CreateTokenRequest {
+        role: role.into(),
+        group: args.group.clone(),
+        ttl_ms: millis(args.life.ttl),
+        uses: args.uses,
+        name: String::new(),
+        reason: args.life.reason.text,
+    };
+    let new_token = create(&ctx.client, request).await?;
+    ctx.printer
+        .one(&new_token, &format!("token/{}", new_token.id), || {
+            join_command(role, &args.group, &new_token.token) + "\n"
+        })
+}

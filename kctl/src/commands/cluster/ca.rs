@@ -1,0 +1,60 @@
+//! `kctl cluster ca show | rotate`: prints or replaces the cluster's certificate authority.
+
+use std::path::PathBuf;
+
+use kctl_net::tls::Authority;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::RotateAuthorityRequest;
+
+use crate::cli::{CaCommand, RotateArgs};
+use crate::client::AuthApi;
+use crate::command_context::CommandContext;
+use crate::fail::Outcome;
+use crate::query::who_am_i;
+
+pub async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
+    match command {
+        CaCommand::Show => ctx.printer.text(&who_am_i(&ctx.client).await?.trusted),
+        CaCommand::Rotate(args) => rotate(ctx, args).await,
+    }
+}
+
+async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
+    let RotateArgs {
+        retire,
+        ca_file,
+        ca_key_file,
+        force,
+        reason,
+    } = args;
+    let read_or_empty = |file: Option<PathBuf>| {
+        file.map(std::fs::read_to_string)
+            .transpose()
+            .map(Option::unwrap_or_default)
+    };
+    let certificate = read_or_empty(ca_file.clone())?;
+    let key = read_or_empty(ca_key_file)?;
+    if ca_file.is_some() {
+        // Check the files here, before the key is sent.
+        Authority::given(&certificate, key.clone())?;
+        ctx.client.require_level(Level::THREE, "--ca-file").await?;
+    }
+
+    let request = RotateAuthorityRequest {
+        retire,
+        force,
+        reason: reason.text,
+        certificate,
+        key,
+    };
+    let authorities = ctx.client.unary(AuthApi::rotate_authority, request).await?;
+    ctx.printer.one(&authorities, "ca", || {
+        if retire {
+            "✔ only certificates of the newest authority are accepted\n".into()
+        } else {
+            "✔ there is a new authority; members and agents get new certificates now\n  \
+             once all nodes were connected: kctl cluster ca rotate --retire\n"
+                .into()
+        }
+    })
+}

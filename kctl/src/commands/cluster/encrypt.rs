@@ -1,0 +1,71 @@
+//! `kctl cluster encrypt`: turns on TLS and credentials in a running cluster.
+//!
+//! It repeats one request. The first creates the certificate authority and returns a token for the
+//! first administrator. Each response lists the machines that still connect in plain text.
+
+use std::time::Duration;
+
+use kctl_shared::proto::v1::EncryptRequest;
+use serde_json::json;
+
+use crate::cli::Global;
+use crate::client::AuthApi;
+use crate::command_context::CommandContext;
+use crate::context::{self, Context};
+use crate::fail::{CliError, Outcome};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub async fn run(
+    global: &Global,
+    ctx: &CommandContext,
+    reason: String,
+    force: bool,
+    timeout: Duration,
+) -> Outcome {
+    let name = context::name(global)?;
+    let deadline = tokio::time::Instant::now() + timeout;
+    let mut last_printed = Vec::new();
+
+    loop {
+        let request = EncryptRequest {
+            reason: reason.clone(),
+            force,
+        };
+        let response = ctx.client.unary(AuthApi::encrypt, request).await?;
+
+        if !response.token.is_empty() {
+            let to_https = |url: &String| url.replacen("http://", "https://", 1);
+            let context = Context {
+                endpoints: ctx.client.context.endpoints.iter().map(to_https).collect(),
+                ca: Some(response.trusted.clone()),
+                token: Some(response.token.clone()),
+                insecure: false,
+            };
+            let path = context::store(&name, &context)?;
+            eprintln!(
+                "✔ you are the first administrator: context {name} in {}",
+                path.display()
+            );
+        }
+
+        if response.token.is_empty() && response.plain.is_empty() {
+            let output = json!({ "encrypted": true });
+            return ctx.printer.one(&output, "cluster", || {
+                "✔ all connections are encrypted and need credentials\n".into()
+            });
+        }
+
+        if response.plain != last_printed && !response.plain.is_empty() {
+            eprintln!("… not encrypted yet: {}", response.plain.join(", "));
+            last_printed.clone_from(&response.plain);
+        }
+        if tokio::time::Instant::now() > deadline {
+            eprintln!(
+                "plain connections are still accepted; to continue: kctl cluster encrypt [--force]"
+            );
+            return Err(CliError::Unfinished);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,86 @@
+//! The steps that every change of plugin configurations takes: compare, confirm, apply, follow.
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
+
+use super::files::Files;
+use super::follow;
+use super::report::DiffOutput;
+use crate::cli::{FlowArgs, WatchArgs};
+use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::choose_request_id;
+use crate::confirmation;
+use crate::fail::Outcome;
+
+/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until the nodes serve them.
+///
+/// `fingerprint` is that of a saved plan.
+pub async fn confirm_and_apply(
+    ctx: &CommandContext,
+    request: ConfigsRequest,
+    files: Option<&Files>,
+    flow: &FlowArgs,
+    watch: WatchArgs,
+    fingerprint: Option<String>,
+) -> Outcome {
+    let request_id = choose_request_id(&flow.request_id)?;
+    let comparison = compare(ctx, &request).await?;
+    let has_plan = fingerprint.is_some();
+    if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
+        return Err(Fault::new(
+            Code::CONFIG_PLAN_OUTDATED,
+            "Kong or its configurations changed since the plan was made",
+        )
+        .hint("make a new plan: kctl diff -f FILE --plan-out PLAN")
+        .into());
+    }
+
+    // If the user has reviewed the differences, the leader must apply exactly those. Without a
+    // fingerprint, it merges the request with what has changed in the meantime.
+    let is_reviewed = !flow.yes || has_plan;
+    let fingerprint = if is_reviewed {
+        comparison.fingerprint.clone()
+    } else {
+        String::new()
+    };
+    let report = DiffOutput::new(comparison, files);
+    if flow.dry_run || !report.problems.is_empty() {
+        return report.print(ctx);
+    }
+
+    if !report.changes.is_empty() {
+        confirm(&report, flow)?;
+    }
+
+    let group = request.group.clone();
+    let apply = ApplyConfigsRequest {
+        configs: Some(request),
+        request_id,
+        reason: flow.reason.clone(),
+        dry_run: false,
+        fingerprint,
+        no_traffic_check: watch.no_traffic_check,
+    };
+    let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
+
+    follow::wait_and_print(ctx, &group, accepted.revision, report, flow).await
+}
+
+/// Shows the differences and asks for confirmation.
+pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+    if flow.yes {
+        return Ok(());
+    }
+    confirmation::ensure_terminal("changing plugin configurations")?;
+    eprint!("{}", report.text());
+    confirmation::require_typed_word("yes", "yes")
+}
+
+pub async fn compare(
+    ctx: &CommandContext,
+    request: &ConfigsRequest,
+) -> Result<ConfigComparison, Fault> {
+    ctx.client.unary(ConfigApi::compare, request.clone()).await
+}

@@ -1,0 +1,31 @@
+//! `kctl config undo`: restores an earlier revision of a group's plugin configurations.
+
+use kctl_shared::proto::v1::UndoConfigsRequest;
+
+use super::follow::wait_and_print;
+use super::report::DiffOutput;
+use crate::cli::ConfigUndoArgs;
+use crate::client::ConfigApi;
+use crate::command_context::CommandContext;
+use crate::commands::plugin::change::choose_request_id;
+use crate::fail::Outcome;
+
+pub async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
+    let request = UndoConfigsRequest {
+        group: args.group.group.clone(),
+        to: args.to.unwrap_or_default(),
+        request_id: choose_request_id(&args.flow.request_id)?,
+        reason: args.flow.reason.clone(),
+        dry_run: args.flow.dry_run,
+    };
+    let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
+    let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
+    wait_and_print(
+        ctx,
+        &args.group.group,
+        accepted.revision,
+        report,
+        &args.flow,
+    )
+    .await
+}

@@ -1,0 +1,180 @@
+//! Decides the agent's configuration for `kctl node init`: generates agent.toml for a new node, or
+//! checks that the existing file agrees with the command line.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kctl_doctor::discovery::{self, Installation};
+use kctl_node_agent::config::{Config, KongSection};
+use kctl_node_agent::ledger::Ledger;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, NodeId};
+use toml_edit::{DocumentMut, value};
+
+use super::conflict_error;
+use super::takeover::LocalPlugins;
+use crate::cli::NodeInitArgs;
+use crate::fail::Outcome;
+use crate::paths::AGENT_CONFIG;
+use crate::setup::files::{self, NodeKind};
+use crate::setup::plan::AgentConfig;
+
+pub struct NodeSettings {
+    pub config: Config,
+    /// Whether agent.toml has to be written, and its text.
+    pub file: AgentConfig,
+    pub kong: Installation,
+}
+
+/// What the command line says about the node; `None` where it says nothing.
+pub struct NodeOptions {
+    name: Option<NodeId>,
+    group: Option<GroupName>,
+    ephemeral: bool,
+    kong: KongSection,
+}
+
+impl NodeOptions {
+    pub fn of(args: &NodeInitArgs) -> Outcome<Self> {
+        let invalid = |fault: Fault| fault.hint("correct --name or --group");
+        let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
+        Ok(Self {
+            name: args
+                .name
+                .as_deref()
+                .map(NodeId::parse)
+                .transpose()
+                .map_err(invalid)?,
+            group: args
+                .group
+                .as_deref()
+                .map(GroupName::parse)
+                .transpose()
+                .map_err(invalid)?,
+            ephemeral: args.ephemeral,
+            kong: KongSection {
+                bin: absolute(&args.kong)?,
+                conf: absolute(&args.conf)?,
+                prefix: absolute(&args.prefix)?,
+                nginx_conf: absolute(&args.nginx_conf)?,
+                ..KongSection::default()
+            },
+        })
+    }
+
+    pub async fn generate_config(&self, token: &str) -> Outcome<NodeSettings> {
+        let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
+        let defaults = parse("")?;
+        let kong = discovery::kong(&self.kong).await?;
+
+        // The cluster may have accepted this machine before, if a run failed half-way or
+        // agent.toml was deleted. Then the node keeps its name.
+        let accepted = Ledger::peek(&defaults.state_dir)
+            .ok()
+            .filter(|state| state.spec.is_some());
+        let name = match (accepted.and_then(|state| state.node), &self.name) {
+            (Some(accepted), Some(name)) if accepted != *name => {
+                let message = format!(
+                    "{} has the state of node {accepted}",
+                    defaults.state_dir.display()
+                );
+                return Err(conflict_error(
+                    message,
+                    &Config {
+                        node: accepted,
+                        ..defaults
+                    },
+                )
+                .into());
+            }
+            (accepted, name) => accepted.or_else(|| name.clone()).unwrap_or(defaults.node),
+        };
+
+        let kind = if self.ephemeral {
+            NodeKind::Ephemeral { token }
+        } else {
+            NodeKind::Permanent(&name)
+        };
+        let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
+        if self.ephemeral && local.is_some() {
+            let message = "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
+            let hint =
+                "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
+            return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());
+        }
+        let text = files::agent_config(
+            kind,
+            self.group.as_ref().unwrap_or(&defaults.group),
+            &kong,
+            local.as_ref(),
+        );
+        Ok(NodeSettings {
+            config: parse(&text)?,
+            file: AgentConfig::Missing(text),
+            kong,
+        })
+    }
+
+    /// Fails if agent.toml contradicts the command line. An ephemeral node gets the new token.
+    pub async fn load_existing_config(&self, token: &str) -> Outcome<NodeSettings> {
+        let config = Config::load(Path::new(AGENT_CONFIG))?;
+        let located = config.kong()?;
+        let configured_kong = KongSection {
+            bin: Some(located.bin),
+            conf: Some(located.conf),
+            prefix: Some(located.prefix),
+            ..config.kong.clone()
+        };
+        if let Some(difference) = self.find_difference(&config, &configured_kong) {
+            return Err(
+                conflict_error(format!("{AGENT_CONFIG} says that {difference}"), &config).into(),
+            );
+        }
+
+        let file = if config.ephemeral && config.join_token.as_deref() != Some(token) {
+            let document = fs::read_to_string(AGENT_CONFIG)?.parse::<DocumentMut>();
+            let mut document =
+                document.map_err(|e| Fault::new(Code::CONFIG_INVALID, e.to_string()))?;
+            document["join_token"] = value(token);
+            AgentConfig::OtherToken(document.to_string())
+        } else {
+            AgentConfig::Current
+        };
+        let kong = discovery::kong(&configured_kong).await?;
+        Ok(NodeSettings { config, file, kong })
+    }
+
+    /// The first setting of the machine that contradicts the command line.
+    fn find_difference(&self, config: &Config, kong: &KongSection) -> Option<String> {
+        if self.name.as_ref().is_some_and(|name| *name != config.node) {
+            return Some(format!("this machine is node {}", config.node));
+        }
+        if self
+            .group
+            .as_ref()
+            .is_some_and(|group| *group != config.group)
+        {
+            return Some(format!("this node is in group {}", config.group));
+        }
+        if self.ephemeral && !config.ephemeral {
+            return Some("this node is not ephemeral".into());
+        }
+
+        let paths = [
+            ("bin", &self.kong.bin, &kong.bin),
+            ("conf", &self.kong.conf, &kong.conf),
+            ("prefix", &self.kong.prefix, &kong.prefix),
+            ("nginx_conf", &self.kong.nginx_conf, &kong.nginx_conf),
+        ];
+        let (key, _, actual) = paths
+            .into_iter()
+            .find(|(_, wanted, actual)| wanted.is_some() && wanted != actual)?;
+        Some(format!(
+            "kong.{key} is {}",
+            actual
+                .as_ref()
+                .map_or("not set".into(), |path| path.to_string_lossy())
+        ))
+    }
+}

@@ -25,7 +25,9 @@ use crate::context::Context;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// If the only endpoint refuses connections, a few retries are enough.
+const RETRIES_OF_ONLY_ENDPOINT: usize = 3;
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
     keepalive: Duration::from_secs(5),
@@ -34,9 +36,13 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// A connection that names the caller in every request.
 pub type Connection = InterceptedService<Channel, CallerHeaders>;
 
-/// Who calls: the token, and `user@host` for the audit log of a cluster without credentials. Nothing verifies the latter.
+/// Adds the caller's identity to each request.
 #[derive(Clone, Debug)]
-pub struct CallerHeaders(AsciiMetadataValue, Option<Bearer>);
+pub struct CallerHeaders {
+    /// `user@host`, for the audit log of a cluster without credentials. Nothing verifies it.
+    name: AsciiMetadataValue,
+    token: Option<Bearer>,
+}
 
 impl CallerHeaders {
     fn new(token: Option<&str>) -> Result<Self, Fault> {
@@ -49,14 +55,15 @@ impl CallerHeaders {
         let name = name
             .parse()
             .unwrap_or_else(|_| AsciiMetadataValue::from_static("unknown"));
-        Ok(Self(name, token.map(Bearer::new).transpose()?))
+        let token = token.map(Bearer::new).transpose()?;
+        Ok(Self { name, token })
     }
 }
 
 impl Interceptor for CallerHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert(CLIENT, self.0.clone());
-        match &mut self.1 {
+        request.metadata_mut().insert(CLIENT, self.name.clone());
+        match &mut self.token {
             Some(bearer) => bearer.call(request),
             None => Ok(request),
         }
@@ -95,7 +102,7 @@ services! {
 #[derive(Clone, Debug)]
 pub struct Client {
     pub context: Context,
-    claim: CallerHeaders,
+    caller: CallerHeaders,
     dialer: Dialer,
     /// The control plane runs inside this process, for `--local`.
     pub is_local: bool,
@@ -107,10 +114,15 @@ impl Client {
     pub fn new(context: Context) -> Result<Self, Fault> {
         let keys = context.keys()?;
         // A token never travels in the clear, e.g. to another cluster that --server names.
-        let claim = CallerHeaders::new(context.token.as_deref().filter(|_| keys.always()))?;
+        let token = if keys.always() {
+            context.token.as_deref()
+        } else {
+            None
+        };
+        let caller = CallerHeaders::new(token)?;
         let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
         Ok(Self {
-            claim,
+            caller,
             context,
             dialer,
             is_local: false,
@@ -121,14 +133,17 @@ impl Client {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
-    pub fn of_machine(endpoints: Vec<String>, certificates: Material) -> Result<Self, Fault> {
+    pub fn with_machine_certificate(
+        endpoints: Vec<String>,
+        certificates: Material,
+    ) -> Result<Self, Fault> {
         let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(certificates)?);
         let context = Context {
             endpoints,
             ..Context::default()
         };
         Ok(Self {
-            claim: CallerHeaders::new(None)?,
+            caller: CallerHeaders::new(None)?,
             context,
             dialer,
             is_local: false,
@@ -145,14 +160,15 @@ impl Client {
             ..Context::default()
         };
         Ok(Self {
-            claim: CallerHeaders::new(None)?,
+            caller: CallerHeaders::new(None)?,
             context,
             dialer: dialer(network, false),
             is_local: true,
         })
     }
 
-    /// `text` with commands that reach this control plane. Only for kctl's own sentences, not for values of the user.
+    /// Adapts the commands that `text` suggests for `--local`, if that is in use. Pass only kctl's
+    /// own sentences, never values of the user.
     pub fn advice(&self, text: impl Into<String>) -> String {
         if self.is_local {
             advice::advice(&text.into())
@@ -167,7 +183,7 @@ impl Client {
     /// Those of the interceptor.
     pub fn headers(&self) -> Result<HeaderMap, Fault> {
         let request = self
-            .claim
+            .caller
             .clone()
             .call(Request::new(()))
             .map_err(|status| Fault::from_status(&status).0)?;
@@ -211,10 +227,11 @@ impl Client {
             .iter()
             .map(|url| Box::pin(self.connect(url)));
         let (channel, _) = futures_util::future::select_ok(attempts).await?;
-        Ok(InterceptedService::new(channel, self.claim.clone()))
+        Ok(InterceptedService::new(channel, self.caller.clone()))
     }
 
-    /// Checks the cluster's level before a request with new fields, which an older leader would ignore. The level never falls.
+    /// Checks the cluster's feature level before a request with new fields, which an older leader
+    /// would ignore. The level never falls, so the check cannot go out of date.
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, and those of the call.
@@ -224,20 +241,19 @@ impl Client {
             return Ok(());
         }
 
-        // An older leader reports no member's level, so it is the one to name.
-        let mut old = view
-            .members
-            .iter()
-            .filter(|member| member.feature_level < needed.0)
-            .map(|member| member.id);
-        let old = view
-            .leader
-            .filter(|_| view.feature_level == 0)
-            .or_else(|| old.next());
-        let why = old.map_or_else(
-            || "the cluster is only now raising it".to_owned(),
-            |id| format!("member {id} runs an older kctl or does not answer"),
-        );
+        let old_member = match view.leader {
+            // An older leader reports no levels at all, so it is the one to name.
+            Some(leader) if view.feature_level == 0 => Some(leader),
+            _ => view
+                .members
+                .iter()
+                .find(|member| member.feature_level < needed.0)
+                .map(|member| member.id),
+        };
+        let why = match old_member {
+            Some(id) => format!("member {id} runs an older kctl or does not answer"),
+            None => "the cluster is only now raising it".to_owned(),
+        };
         Err(Fault::new(
             Code::FEATURE_LEVEL,
             format!("{what} needs feature level {needed} on all members, but {why}"),
@@ -272,7 +288,7 @@ impl Client {
     ///
     /// # Errors
     /// The call's own fault, or `UNREACHABLE` / `NO_QUORUM` after 15 s of retries.
-    pub async fn call<T, F>(&self, mut make: impl FnMut(Connection) -> F) -> Result<T, Fault>
+    pub async fn call<T, F>(&self, mut send: impl FnMut(Connection) -> F) -> Result<T, Fault>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -281,14 +297,14 @@ impl Client {
             deadline: Instant::now() + LEADER_SEARCH_TIMEOUT,
             url: String::new(),
             leader: None,
-            turn: 0,
+            endpoint_tries: 0,
             rejections: 0,
-            said: None,
+            last_member_fault: None,
         };
         loop {
-            match make(search.connect().await?).await {
-                Ok(answer) => return Ok(answer),
-                Err(status) => search.refused(&status).await?,
+            match send(search.connect().await?).await {
+                Ok(response) => return Ok(response),
+                Err(status) => search.handle_error(&status).await?,
             }
         }
     }
@@ -302,11 +318,12 @@ struct LeaderSearch<'a> {
     url: String,
     /// The leader that the last member named.
     leader: Option<String>,
-    turn: usize,
+    /// How many tries went to the context's endpoints, which are used in turn.
+    endpoint_tries: usize,
     /// How many tries failed because of credentials.
     rejections: usize,
     /// The last fault that a member answered with. It tells the user more than `UNREACHABLE` from another member.
-    said: Option<Fault>,
+    last_member_fault: Option<Fault>,
 }
 
 impl LeaderSearch<'_> {
@@ -314,50 +331,57 @@ impl LeaderSearch<'_> {
         loop {
             let endpoints = &self.client.context.endpoints;
             self.url = self.leader.take().unwrap_or_else(|| {
-                self.turn += 1;
-                endpoints[(self.turn - 1) % endpoints.len()].clone()
+                self.endpoint_tries += 1;
+                endpoints[(self.endpoint_tries - 1) % endpoints.len()].clone()
             });
             match self.client.connect(&self.url).await {
                 Ok(channel) => {
-                    return Ok(InterceptedService::new(channel, self.client.claim.clone()));
+                    return Ok(InterceptedService::new(channel, self.client.caller.clone()));
                 }
-                Err(fault) => self.go_on(fault).await?,
+                Err(fault) => self.prepare_retry(fault).await?,
             }
         }
     }
 
-    async fn refused(&mut self, status: &Status) -> Result<(), Fault> {
+    async fn handle_error(&mut self, status: &Status) -> Result<(), Fault> {
         let (mut fault, leader) = Fault::from_status(status);
         if fault.code == Code::UNREACHABLE && !is_encrypted(&self.url) {
             fault = fault.hint("check --server; an encrypted cluster has https:// addresses");
         }
         self.leader = leader.filter(|l| *l != self.url);
-        self.said = Some(fault.clone());
-        self.go_on(fault).await
+        self.last_member_fault = Some(fault.clone());
+        self.prepare_retry(fault).await
     }
 
     /// Pauses before the next try; returns the fault if a retry is pointless or time is up.
-    async fn go_on(&mut self, fault: Fault) -> Result<(), Fault> {
-        let again = matches!(
+    async fn prepare_retry(&mut self, fault: Fault) -> Result<(), Fault> {
+        let endpoints = &self.client.context.endpoints;
+        let is_temporary = matches!(
             fault.code,
             Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
         );
-        // One member may have a wrong clock or lag behind, so each of them gets a try.
-        let is_local = fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN;
-        self.rejections += usize::from(is_local);
-        let again = again || is_local && self.rejections < self.client.context.endpoints.len();
-        // If the only endpoint refuses connections, a few tries are enough.
-        let only = self.client.context.endpoints == [self.url.as_str()];
-        let hopeless = fault.code == Code::UNREACHABLE && only && self.turn > 3;
-        if !again || hopeless || Instant::now() > self.deadline {
-            return Err(self
-                .said
-                .take()
-                .filter(|_| fault.code == Code::UNREACHABLE)
-                .unwrap_or(fault));
+        let is_unreachable = fault.code == Code::UNREACHABLE;
+
+        // One member may have a wrong clock or lag behind, so each gets a try with the credentials.
+        let is_rejection =
+            fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN;
+        if is_rejection {
+            self.rejections += 1;
         }
+        let can_retry = is_temporary || (is_rejection && self.rejections < endpoints.len());
+        let is_only_endpoint_down = is_unreachable
+            && *endpoints == [self.url.as_str()]
+            && self.endpoint_tries > RETRIES_OF_ONLY_ENDPOINT;
+
+        if !can_retry || is_only_endpoint_down || Instant::now() > self.deadline {
+            return Err(match self.last_member_fault.take() {
+                Some(member_fault) if is_unreachable => member_fault,
+                _ => fault,
+            });
+        }
+        // A redirection to the leader needs no pause.
         if self.leader.is_none() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(())
     }

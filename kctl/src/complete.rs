@@ -1,4 +1,5 @@
-//! Live names for the shell's completion. Any failure gives no names and prints nothing.
+//! Fetches the names of plugins, nodes, groups and operations for the shell's completion.
+//! After any failure it offers no names and prints nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,18 +18,25 @@ use crate::context;
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many operations are offered, the newest first.
-const OPERATIONS: u32 = 20;
+const MAX_OPERATIONS: u32 = 20;
 
 pub fn contexts() -> ArgValueCandidates {
-    ArgValueCandidates::new(|| sorted(context::file().unwrap_or_default().contexts.into_keys()))
+    ArgValueCandidates::new(|| {
+        to_sorted_candidates(
+            context::load_file()
+                .unwrap_or_default()
+                .contexts
+                .into_keys(),
+        )
+    })
 }
 
 pub fn plugins() -> ArgValueCandidates {
-    live(async |connection| {
+    from_cluster(async |connection| {
         let list = PluginApi::over(connection)
             .list(ListPluginsRequest::default())
             .await?;
-        Ok(sorted(
+        Ok(to_sorted_candidates(
             list.into_inner()
                 .plugins
                 .into_iter()
@@ -38,22 +46,22 @@ pub fn plugins() -> ArgValueCandidates {
 }
 
 pub fn nodes() -> ArgValueCandidates {
-    live(async |connection| {
+    from_cluster(async |connection| {
         let list = NodeApi::over(connection)
             .list(ListNodesRequest::default())
             .await?;
-        Ok(sorted(
+        Ok(to_sorted_candidates(
             list.into_inner().nodes.into_iter().map(|node| node.id),
         ))
     })
 }
 
 pub fn groups() -> ArgValueCandidates {
-    live(async |connection| {
+    from_cluster(async |connection| {
         let list = GroupApi::over(connection)
             .list(ListGroupsRequest::default())
             .await?;
-        Ok(sorted(
+        Ok(to_sorted_candidates(
             list.into_inner().groups.into_iter().map(|group| group.name),
         ))
     })
@@ -71,10 +79,10 @@ pub enum Operations {
 }
 
 pub fn operations(which: Operations) -> ArgValueCandidates {
-    live(move |connection| async move {
+    from_cluster(move |connection| async move {
         let running = which == Operations::Running;
         let request = ListOperationsRequest {
-            limit: OPERATIONS,
+            limit: MAX_OPERATIONS,
             running,
             batch: String::new(),
         };
@@ -84,38 +92,39 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
             .into_inner()
             .operations;
 
-        let plugins = list
-            .iter()
-            .flat_map(|o| o.plugins.clone())
-            .filter(|_| which != Operations::RecentIds);
-        let ids = list.iter().map(|o| {
+        let plugins = if which == Operations::RecentIds {
+            Vec::new()
+        } else {
+            to_sorted_candidates(list.iter().flat_map(|operation| operation.plugins.clone()))
+        };
+        let ids = list.iter().map(|operation| {
             let help = format!(
                 "{} {} {}, {}",
-                o.kind,
-                o.plugins.join(","),
-                o.version,
-                o.phase
+                operation.kind,
+                operation.plugins.join(","),
+                operation.version,
+                operation.phase
             );
-            CompletionCandidate::new(&o.id).help(Some(help.into()))
+            CompletionCandidate::new(&operation.id).help(Some(help.into()))
         });
-        Ok(sorted(plugins).into_iter().chain(ids).collect())
+        Ok(plugins.into_iter().chain(ids).collect())
     })
 }
 
-fn sorted(names: impl Iterator<Item = String>) -> Vec<CompletionCandidate> {
+fn to_sorted_candidates(names: impl Iterator<Item = String>) -> Vec<CompletionCandidate> {
     let mut names = Vec::from_iter(names.collect::<BTreeSet<_>>());
     alphanumeric_sort::sort_str_slice(&mut names);
     names.into_iter().map(CompletionCandidate::new).collect()
 }
 
 /// Candidates from the cluster that the unfinished command would use.
-fn live<F>(fetch: impl Fn(Connection) -> F + Send + Sync + 'static) -> ArgValueCandidates
+fn from_cluster<F>(fetch: impl Fn(Connection) -> F + Send + Sync + 'static) -> ArgValueCandidates
 where
     F: Future<Output = Result<Vec<CompletionCandidate>, Status>>,
 {
-    let ask = move || {
+    let try_fetch = move || {
         let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-        let client = Client::new(context::resolve(&connection_flags(words)?).ok()?).ok()?;
+        let client = Client::new(context::resolve(&parse_connection_flags(words)?).ok()?).ok()?;
 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -127,11 +136,11 @@ where
         runtime.shutdown_background();
         names.ok()?
     };
-    ArgValueCandidates::new(move || ask().unwrap_or_default())
+    ArgValueCandidates::new(move || try_fetch().unwrap_or_default())
 }
 
 /// Picks the flags that choose a cluster from a line that does not parse yet, and adds their environment variables.
-fn connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
+fn parse_connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
     // Bash splits words at `=` and `:`.
     let mut words: Vec<String> = Vec::new();
     for word in line {
@@ -171,7 +180,7 @@ mod tests {
             "kctl node hold --context=prod --server=https://m1:7101 -m",
             "kctl --context = prod --server https : //m1 : 7101 node get",
         ] {
-            let global = connection_flags(line.split(' ').map(str::to_owned)).unwrap();
+            let global = parse_connection_flags(line.split(' ').map(str::to_owned)).unwrap();
             assert_eq!(global.context.as_deref(), Some("prod"), "{line}");
             assert_eq!(global.server, ["https://m1:7101"], "{line}");
         }

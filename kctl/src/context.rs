@@ -1,5 +1,7 @@
-//! Finds the control plane to talk to, and the credentials: from flags, then the environment, the configuration file, and the
-//! default. Also changes that file.
+//! Reads and edits the user's configuration file, and finds the context of a command.
+//!
+//! A context is one control plane: its members' URLs, its certificate authorities and the user's
+//! token. Flags override the environment, which overrides the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,12 +15,12 @@ use toml_edit::{DocumentMut, Item, Table, value};
 
 use crate::cli::Global;
 
-const DEFAULT: &str = "http://127.0.0.1:7101";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7101";
 /// The context that a login creates if it names none.
-const UNNAMED: &str = "default";
+const DEFAULT_CONTEXT_NAME: &str = "default";
 
 #[derive(Debug, Default, Deserialize)]
-pub struct File {
+pub struct ConfigFile {
     pub current: Option<String>,
     #[serde(default)]
     pub contexts: BTreeMap<String, Context>,
@@ -78,7 +80,7 @@ impl Context {
     }
 }
 
-fn path() -> Option<PathBuf> {
+fn config_path() -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("KCTL_CONFIG") {
         return Some(path.into());
     }
@@ -86,19 +88,20 @@ fn path() -> Option<PathBuf> {
     Some(std::env::home_dir()?.join(".config/kctl/config.toml"))
 }
 
-/// The section `[rocks]`. An invalid file without it is no error, because packing and linting need nothing else of it.
+/// Reads the table `[rocks]`. A file without it may be invalid, because packing and linting need
+/// nothing else from the file.
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn rocks() -> Result<kctl_source::Config, Fault> {
-    let path = path().unwrap_or_default();
-    let text = text(&path);
+pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
+    let path = config_path().unwrap_or_default();
+    let text = read_text(&path);
     let has_rocks = text.as_ref().is_ok_and(|text| text.contains("rocks"));
     let RocksConfig {
         servers,
         credentials,
     } = if has_rocks {
-        file()?.rocks
+        load_file()?.rocks
     } else {
         RocksConfig::default()
     };
@@ -107,51 +110,50 @@ pub fn rocks() -> Result<kctl_source::Config, Fault> {
         servers,
         credentials,
         directory,
-        unreadable: text.err().filter(|_| path.is_file()),
+        unreadable: if path.is_file() { text.err() } else { None },
     })
 }
 
-fn invalid(path: &Path, why: impl std::fmt::Display) -> Fault {
+fn invalid_config(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", path.display()))
         .hint("correct the file, or check KCTL_CONFIG")
 }
 
 /// The text of the configuration file; empty if there is no file yet.
-fn text(path: &Path) -> Result<String, Fault> {
+fn read_text(path: &Path) -> Result<String, Fault> {
     match std::fs::read_to_string(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        read => read.map_err(|e| invalid(path, format!("cannot read it: {e}"))),
+        read => read.map_err(|e| invalid_config(path, format!("cannot read it: {e}"))),
     }
 }
 
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn file() -> Result<File, Fault> {
-    let Some(path) = path() else {
-        return Ok(File::default());
+pub fn load_file() -> Result<ConfigFile, Fault> {
+    let Some(path) = config_path() else {
+        return Ok(ConfigFile::default());
     };
-    toml::from_str(&text(&path)?).map_err(|e| invalid(&path, e.message()))
+    toml::from_str(&read_text(&path)?).map_err(|e| invalid_config(&path, e.message()))
 }
 
+/// Finds the context that a command uses.
+///
 /// # Errors
 /// `CONFIG_INVALID`, `CONTEXT_NOT_FOUND`, `ADDRESS_INVALID`, `INSECURE_ADDRESS`.
 pub fn resolve(global: &Global) -> Result<Context, Fault> {
-    let mut context = match stored(global) {
-        // The credentials of the context also count for other members of its cluster.
-        Ok(context) if !global.server.is_empty() => Context {
-            endpoints: global.server.clone(),
-            ..context
-        },
-        Err(fault) if global.server.is_empty() || fault.code == Code::CONTEXT_NOT_FOUND => {
-            return Err(fault);
-        }
-        Err(_) => Context {
-            endpoints: global.server.clone(),
-            ..Context::default()
-        },
+    let mut context = match load_stored_context(global) {
         Ok(context) => context,
+        // With --server, a broken file does not matter, but an unknown context still does.
+        Err(fault) if !global.server.is_empty() && fault.code != Code::CONTEXT_NOT_FOUND => {
+            Context::default()
+        }
+        Err(fault) => return Err(fault),
     };
-    if let Some(token) = from_environment()? {
+    // The credentials of the context also count for other members of its cluster.
+    if !global.server.is_empty() {
+        context.endpoints = global.server.clone();
+    }
+    if let Some(token) = token_from_environment()? {
         context.token = Some(token);
     }
     context.insecure |= global.insecure;
@@ -165,7 +167,7 @@ pub fn resolve(global: &Global) -> Result<Context, Fault> {
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn from_environment() -> Result<Option<String>, Fault> {
+pub fn token_from_environment() -> Result<Option<String>, Fault> {
     if let Some(token) = std::env::var("KCTL_TOKEN")
         .ok()
         .filter(|token| !token.trim().is_empty())
@@ -185,18 +187,18 @@ pub fn from_environment() -> Result<Option<String>, Fault> {
     Ok(Some(token?.trim().to_owned()))
 }
 
-fn stored(global: &Global) -> Result<Context, Fault> {
+fn load_stored_context(global: &Global) -> Result<Context, Fault> {
     let default = Context {
-        endpoints: vec![DEFAULT.into()],
+        endpoints: vec![DEFAULT_ENDPOINT.into()],
         ..Context::default()
     };
     if let Some(path) = std::env::var_os("KCTL_CONFIG")
         .map(PathBuf::from)
         .filter(|path| !path.exists())
     {
-        return Err(invalid(&path, "there is no such file"));
+        return Err(invalid_config(&path, "there is no such file"));
     }
-    let file = file()?;
+    let file = load_file()?;
     let Some(name) = global.context.clone().or(file.current) else {
         return Ok(default);
     };
@@ -217,12 +219,12 @@ fn stored(global: &Global) -> Result<Context, Fault> {
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn name(global: &Global) -> Result<String, Fault> {
+pub fn choose_name(global: &Global) -> Result<String, Fault> {
     Ok(global
         .context
         .clone()
-        .or(file()?.current)
-        .unwrap_or_else(|| UNNAMED.into()))
+        .or(load_file()?.current)
+        .unwrap_or_else(|| DEFAULT_CONTEXT_NAME.into()))
 }
 
 /// The context in which a login at `url` stores `token`. It never replaces the token of another cluster, unless the user
@@ -230,25 +232,29 @@ pub fn name(global: &Global) -> Result<String, Fault> {
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
-    let current = name(global)?;
-    let contexts = file()?.contexts;
+pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
+    let current = choose_name(global)?;
+    let contexts = load_file()?.contexts;
     // A forwarded port may lead to another cluster each time, so the authority has to be the same too.
-    let is_same = |known: &Context| {
-        let stored = known
+    let is_same_cluster = |context: &Context| {
+        let stored = context
             .token
             .as_deref()
             .and_then(|stored| stored.parse::<Token>().ok());
-        known.endpoints.iter().any(|endpoint| endpoint == url)
+        context.endpoints.iter().any(|endpoint| endpoint == url)
             && stored.is_none_or(|stored| stored.pin() == token.pin())
     };
-    if global.context.is_some() || contexts.get(&current).is_none_or(is_same) {
+    if global.context.is_some() || contexts.get(&current).is_none_or(is_same_cluster) {
         return Ok(current);
     }
-    if let Some((name, _)) = contexts.iter().find(|(_, known)| is_same(known)) {
+    if let Some((name, _)) = contexts
+        .iter()
+        .find(|(_, context)| is_same_cluster(context))
+    {
         return Ok(name.clone());
     }
 
+    // A new cluster is named after its `host:port`, with a number if that name is taken.
     let address = url.split('/').nth(2).unwrap_or(url);
     let mut names = std::iter::once(address.to_owned())
         .chain((2..).map(|number| format!("{address}-{number}")));
@@ -262,23 +268,23 @@ pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<Strin
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn edit(change: impl FnOnce(&mut DocumentMut)) -> Result<PathBuf, Fault> {
-    let path = path().ok_or_else(|| {
+    let path = config_path().ok_or_else(|| {
         Fault::new(
             Code::CONFIG_INVALID,
             "there is no home directory for the configuration file",
         )
         .hint("set KCTL_CONFIG")
     })?;
-    let mut document: DocumentMut = text(&path)?
+    let mut document: DocumentMut = read_text(&path)?
         .parse()
-        .map_err(|e: toml_edit::TomlError| invalid(&path, e.message()))?;
+        .map_err(|e: toml_edit::TomlError| invalid_config(&path, e.message()))?;
     change(&mut document);
-    write_private(&path, document.to_string().as_bytes()).map_err(|e| invalid(&path, e))?;
+    write_private(&path, document.to_string().as_bytes()).map_err(|e| invalid_config(&path, e))?;
     Ok(path)
 }
 
 /// The table of a context, created if it is missing.
-pub fn table<'a>(document: &'a mut DocumentMut, name: &str) -> &'a mut Item {
+pub fn context_table<'a>(document: &'a mut DocumentMut, name: &str) -> &'a mut Item {
     let contexts = document.entry("contexts").or_insert_with(|| {
         let mut table = Table::new();
         table.set_implicit(true);
@@ -298,16 +304,16 @@ pub fn table<'a>(document: &'a mut DocumentMut, name: &str) -> &'a mut Item {
 pub fn store(name: &str, context: &Context) -> Result<PathBuf, Fault> {
     edit(|document| {
         document["current"] = value(name);
-        let table = table(document, name);
+        let table = context_table(document, name);
         table["endpoints"] = value(context.endpoints.iter().collect::<toml_edit::Array>());
         for (key, text) in [("ca", &context.ca), ("token", &context.token)] {
             match text {
                 Some(text) => table[key] = value(text),
-                None => drop(
-                    table
-                        .as_table_like_mut()
-                        .and_then(|table| table.remove(key)),
-                ),
+                None => {
+                    if let Some(table) = table.as_table_like_mut() {
+                        table.remove(key);
+                    }
+                }
             }
         }
         if context.insecure {

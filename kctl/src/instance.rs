@@ -1,9 +1,8 @@
 //! `--as` and `--priority`: makes a second instance of a plugin, which is a release of its own.
 //!
-//! ```text
-//! LoadedPackage ─▶ rename.rs: module names ─▶ wrap.rs: schema name, PRIORITY ─▶ loaded in the linter's Lua, and compared
-//!                     └─ reader.rs, expression.rs: which names the code computes
-//! ```
+//! 1. [`rename`] changes the module names, which [`reader`] and [`expression`] find in the code.
+//! 2. [`wrap`] sets the schema's name and the handler's PRIORITY.
+//! 3. The linter's Lua loads the result, to check that the changes have taken effect.
 //!
 //! Every line of the sources keeps its number, so Kong's errors point at the user's own files.
 
@@ -19,9 +18,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use crate::lint::Inspection;
+use crate::lint::{Inspection, inspect};
 
-/// Modules that Kong loads for what exists only once in a gateway.
+/// Modules that define something that can exist only once in a Kong, and what that is.
 const SINGLETONS: [(&str, &str); 6] = [
     ("daos", "tables"),
     ("migrations", "tables or migrations"),
@@ -41,8 +40,8 @@ pub struct Changes {
 
 impl Changes {
     pub fn of(package: &Package) -> Self {
-        module(package, "handler")
-            .map(|(_, source)| wrap::handler_parts(source).1)
+        find_module(package, "handler")
+            .map(|(_, source)| wrap::unwrap_handler(source).1)
             .unwrap_or_default()
     }
 }
@@ -50,12 +49,13 @@ impl Changes {
 impl fmt::Display for Changes {
     /// One line for each change.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.original
-            .iter()
-            .try_for_each(|original| writeln!(f, "  instance   of {original}"))?;
-        self.priority
-            .iter()
-            .try_for_each(|priority| writeln!(f, "  priority   {priority}"))
+        if let Some(original) = &self.original {
+            writeln!(f, "  instance   of {original}")?;
+        }
+        if let Some(priority) = self.priority {
+            writeln!(f, "  priority   {priority}")?;
+        }
+        Ok(())
     }
 }
 
@@ -76,20 +76,21 @@ pub fn make(
     if name.is_none() && priority.is_none() {
         return Ok(loaded);
     }
-    let what = match &name {
+
+    let context = match &name {
         Some(name) => format!("cannot make {name} of {old}"),
         None => format!("cannot change the priority of {old}"),
     };
     if !loaded.package.runtime().is_lua() {
         return Err(Fault::new(
             Code::INSTANCE_UNSUPPORTED,
-            format!("{what}: it is an executable"),
+            format!("{context}: it is an executable"),
         )
         .hint("--name gives it another name; its priority is an argument of server.StartServer"));
     }
-    let refuse = |fault: Fault| match fault.code {
+    let add_context = |fault: Fault| match fault.code {
         Code::INSTANCE_UNSUPPORTED => Fault {
-            message: format!("{what}: {}", fault.message),
+            message: format!("{context}: {}", fault.message),
             ..fault
         },
         _ => fault,
@@ -98,39 +99,39 @@ pub fn make(
         |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
 
     if let Some(name) = &name {
-        has_no_singleton(&loaded.package).map_err(refuse)?;
-        loaded = rename::rename(loaded, name).map_err(refuse)?;
+        ensure_no_singleton(&loaded.package).map_err(add_context)?;
+        loaded = rename::rename(loaded, name).map_err(add_context)?;
     }
     if let Some(priority) = priority {
         loaded.package = with_priority(&loaded.package, priority)?;
     }
 
-    // Many schemas derive their name, or had it as a constant. The others get it set.
+    // Many schemas derive their name, or have it in a constant that is renamed by now. Only the
+    // others need a wrapper.
     let mut inspection = load(&loaded)?;
     let schema_name = inspection
         .schema
         .as_ref()
         .ok()
         .and_then(|schema| schema.name.as_deref());
-    if let Some(name) = name
-        .as_ref()
-        .filter(|name| schema_name.is_some_and(|own| own != name.as_str()))
+    if let Some(name) = &name
+        && schema_name.is_some_and(|schema_name| schema_name != name.as_str())
     {
-        loaded.package = edit(&loaded.package, "schema", |source| {
-            wrap::schema(source, name)
+        loaded.package = edit_module(&loaded.package, "schema", |source| {
+            wrap::wrap_schema(source, name)
         })?;
         inspection = load(&loaded)?;
     }
 
-    verify(&inspection, &old, name.as_ref(), priority).map_err(refuse)?;
+    verify(&inspection, &old, name.as_ref(), priority).map_err(add_context)?;
     Ok(loaded)
 }
 
 /// Sets the priority, without checking the result.
 pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault> {
-    edit(package, "handler", |source| {
-        let (source, changes) = wrap::handler_parts(source);
-        wrap::handler(
+    edit_module(package, "handler", |source| {
+        let (source, changes) = wrap::unwrap_handler(source);
+        wrap::wrap_handler(
             &source,
             &Changes {
                 priority: Some(priority),
@@ -145,12 +146,13 @@ fn unsupported(why: String, hint: &str) -> Fault {
     Fault::new(Code::INSTANCE_UNSUPPORTED, why).hint(hint)
 }
 
-fn has_no_singleton(package: &Package) -> Result<(), Fault> {
+fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
     let is_empty = |source: &[u8]| {
         tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
     };
     for (name, what) in SINGLETONS {
-        if let Some((path, _)) = module(package, name).filter(|(_, source)| !is_empty(source)) {
+        if let Some((path, _)) = find_module(package, name).filter(|(_, source)| !is_empty(source))
+        {
             return Err(unsupported(
                 format!(
                     "it has {what} of its own ({path}), and two instances would claim the same ones"
@@ -169,38 +171,38 @@ fn verify(
     name: Option<&PluginName>,
     priority: Option<i32>,
 ) -> Result<(), Fault> {
-    let unloadable = |why: &String| {
+    let load_error = |why: &String| {
         unsupported(
             format!("the linter cannot load the result to check it: {why}"),
             "kctl plugin lint without --as and --priority shows whether the plugin itself loads",
         )
     };
-    let wrong = |why: String| Err(unsupported(why, "copy the plugin and change it by hand"));
+    let fail_with = |why: String| Err(unsupported(why, "copy the plugin and change it by hand"));
 
-    let handler = inspection.handler.as_ref().map_err(unloadable)?;
+    let handler = inspection.handler.as_ref().map_err(load_error)?;
     if let Some(priority) = priority {
         if handler.is_shared {
-            return wrong(
+            return fail_with(
                 "its handler comes from a module outside the plugin, so others may get the priority too"
                     .into(),
             );
         }
         if handler.priority != Some(f64::from(priority)) {
-            return wrong(format!("its handler does not keep the PRIORITY {priority}"));
+            return fail_with(format!("its handler does not keep the PRIORITY {priority}"));
         }
     }
 
     let Some(name) = name else { return Ok(()) };
-    let schema = inspection.schema.as_ref().map_err(unloadable)?;
+    let schema = inspection.schema.as_ref().map_err(load_error)?;
     if let Some(other) = schema.name.as_ref().filter(|own| *own != name.as_str()) {
-        return wrong(format!("its schema keeps the name {other:?}"));
+        return fail_with(format!("its schema keeps the name {other:?}"));
     }
     match inspection
         .foreign
         .iter()
         .find(|module| module.starts_with(&format!("kong.plugins.{old}.")))
     {
-        Some(module) => wrong(format!(
+        Some(module) => fail_with(format!(
             "it still requires {module}, by a name that kctl cannot follow"
         )),
         None => Ok(()),
@@ -208,7 +210,7 @@ fn verify(
 }
 
 /// The path and the source of one of the plugin's own modules.
-fn module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
+fn find_module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
     let paths = [format!("{name}.lua"), format!("{name}/init.lua")];
     paths
         .into_iter()
@@ -216,13 +218,13 @@ fn module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
 }
 
 /// Changes the source of one of the plugin's own modules, if it has that module.
-fn edit(
+fn edit_module(
     package: &Package,
     name: &str,
     change: impl Fn(&[u8]) -> Vec<u8>,
 ) -> Result<Package, Fault> {
-    let target =
-        module(package, name).map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
+    let target = find_module(package, name)
+        .map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
     let files = package.placed().map(|(path, source)| {
         let source = if Some(&path) == target.as_ref() {
             change(source)
@@ -240,11 +242,11 @@ fn rebuild(
     name: &PluginName,
     placed: Vec<(String, Vec<u8>)>,
 ) -> Result<Package, Fault> {
-    let own = format!("kong/plugins/{name}/");
+    let plugin_dir = format!("kong/plugins/{name}/");
     let mut files = Vec::new();
     let mut extras = Vec::new();
     for (path, bytes) in placed {
-        match path.strip_prefix(&own) {
+        match path.strip_prefix(&plugin_dir) {
             Some(rest) => files.push((rest.to_owned(), bytes)),
             None => extras.push((path, bytes)),
         }
@@ -257,13 +259,11 @@ fn rebuild(
     } else {
         old.version.clone()
     };
-    let origin = old.origin.clone();
-    let libraries = old.libraries.clone();
     Ok(Package {
         version,
         left_out: old.left_out.clone(),
-        origin,
-        libraries,
+        origin: old.origin.clone(),
+        libraries: old.libraries.clone(),
         ..new
     })
 }

@@ -1,8 +1,9 @@
 //! `--local`: runs a command on the Kong of this machine, with a member and an agent inside this process.
 //!
-//! ```text
-//! request ──▶ directory (lock) ──▶ kong (find, check) ──▶ daemons ──▶ settle ──▶ the command ──▶ settle
-//! ```
+//! 1. Check the command line ([`request`]).
+//! 2. Lock the data directory ([`directory`]), and find Kong ([`kong`]).
+//! 3. Start the member and the agent ([`daemons`]).
+//! 4. Finish earlier work, run the command, and wait until the daemons are idle ([`settle`]).
 //!
 //! They are the same member and agent as in a cluster, and the commands are the same too. Both can be killed at any moment,
 //! so the next command only has to start them again and wait.
@@ -26,7 +27,7 @@ use daemons::Daemons;
 use directory::Directory;
 pub use request::Request;
 
-/// How long the agent measures before a change, if Kong's logs do not tell it the past.
+/// How long the agent measures traffic before a change, if Kong's logs give no baseline.
 const BASELINE: Duration = Duration::from_secs(3);
 
 pub async fn run(
@@ -44,9 +45,9 @@ pub async fn run(
     let gateway = daemons.gateway.clone();
 
     let work = async {
-        let kong = daemons.ready().await?;
+        let kong = daemons.wait_until_ready().await?;
         if request.effect != Effect::Intervenes {
-            settle::earlier_work(&client, &request).await?;
+            settle::finish_earlier_work(&client, &request).await?;
         }
         if request.changes_plugins {
             warn_of_other_nodes(&kong);
@@ -58,7 +59,7 @@ pub async fn run(
             tokio::time::sleep(BASELINE).await;
         }
 
-        directory.begin(&mut cli.command)?;
+        directory.begin_command(&mut cli.command)?;
         let outcome = command(cli, client.clone()).await;
         if matches!(outcome, Err(CliError::Unfinished)) {
             eprintln!(
@@ -67,15 +68,15 @@ pub async fn run(
             return outcome;
         }
 
-        directory.end();
-        settle::own_work(&client, request.effect).await?;
-        settle::migrations(&gateway).await;
-        settle::old_servers(&gateway, request.effect).await;
+        directory.end_command();
+        settle::wait_until_idle(&client, request.effect).await?;
+        settle::wait_for_migrations(&gateway).await;
+        settle::wait_for_old_servers(&gateway, request.effect).await;
         outcome
     };
     let outcome = tokio::select! {
         outcome = work => outcome,
-        fault = daemons.failure() => Err(fault.into()),
+        fault = daemons.wait_for_failure() => Err(fault.into()),
     };
 
     daemons.stop();

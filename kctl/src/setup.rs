@@ -1,8 +1,7 @@
-//! `kctl cluster init` and `kctl node init`: set up this machine as a member or a node.
+//! Sets this machine up as a member or a node, for `kctl cluster init` and `kctl node init`.
 //!
-//! ```text
-//! member, node: check the input, read the machine ──facts──▶ plan (pure) ──steps──▶ execute, or print for --dry-run
-//! ```
+//! The command checks its input and reads the [`machine`]. From these facts, [`plan`] decides the
+//! steps, without I/O. [`execute`] runs them; `--dry-run` only prints them.
 //!
 //! A plan has only the steps that are still missing, so a repeat continues where a failure left off. The first step
 //! uses the join token: a token that the cluster rejects leaves the machine as it was.
@@ -55,13 +54,13 @@ struct StepView {
     description: String,
 }
 
-/// Prints the result. `done` is the text for a run that was not dry; its steps were printed as they ended.
-pub fn report(
+/// Prints the result. `result_text` is the text for a run that was not dry; its steps were printed as they ended.
+pub fn print_report(
     printer: &Printer,
     plan: &Plan,
     subject: impl Serialize,
     name: &str,
-    done: Option<String>,
+    result_text: Option<String>,
 ) -> Outcome {
     let view = |step: &plan::Step| StepView {
         action: step.action(),
@@ -70,15 +69,15 @@ pub fn report(
     let steps = plan.steps.iter().map(view).collect();
     let report = Report {
         subject,
-        dry_run: done.is_none(),
+        dry_run: result_text.is_none(),
         steps,
         warnings: &plan.warnings,
     };
 
     printer.one(&report, name, || {
         let warnings = prefix_lines("▲ ", &plan.warnings);
-        match done {
-            Some(done) => warnings + &done,
+        match result_text {
+            Some(result_text) => warnings + &result_text,
             None => format!(
                 "Without --dry-run, kctl will:\n{}{warnings}",
                 prefix_lines("  ", &plan.steps)

@@ -15,7 +15,6 @@ use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
 use crate::output::format_time;
 use crate::query::{get_cluster, who_am_i};
-use token::run_token_command;
 
 pub async fn run(
     global: &Global,
@@ -56,7 +55,7 @@ fn describe(caller: &CallerView) -> String {
 
 /// Takes the token from the command line, the environment, a prompt or standard input.
 fn read_token(token: Option<String>) -> Outcome<String> {
-    if let Some(token) = token.or(context::from_environment()?) {
+    if let Some(token) = token.or(context::token_from_environment()?) {
         return Ok(token.trim().to_owned());
     }
     if std::io::stdin().is_terminal() {
@@ -67,8 +66,8 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
 pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
-    let name = context::name(global)?;
-    let stored_context = context::file()?.contexts.remove(&name);
+    let name = context::choose_name(global)?;
+    let stored_context = context::load_file()?.contexts.remove(&name);
     let names_cluster = args.url.is_some() || !global.server.is_empty();
     let endpoints = match args.url {
         Some(url) => vec![url],
@@ -87,7 +86,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     // Parsing detects a mistyped token without a request.
     let parsed_token = token.parse()?;
     let name = if names_cluster {
-        context::name_for_login(global, &endpoints[0], &parsed_token)?
+        context::choose_name_for_login(global, &endpoints[0], &parsed_token)?
     } else {
         name
     };
@@ -136,9 +135,9 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
 async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
     // The token is deleted from the file even if the control plane cannot revoke it.
     let revocation = ctx.client.unary(AuthApi::logout, LogoutRequest {}).await;
-    let name = context::name(global)?;
+    let name = context::choose_name(global)?;
     context::edit(|document| {
-        if let Some(table) = context::table(document, &name).as_table_like_mut() {
+        if let Some(table) = context::context_table(document, &name).as_table_like_mut() {
             table.remove("token");
         }
     })?;

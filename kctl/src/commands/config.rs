@@ -20,8 +20,6 @@ mod undo;
 use crate::cli::ConfigCommand;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use apply::run_apply;
-use diff::run_diff;
 use inline_json::inline_json;
 
 pub async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {

@@ -26,7 +26,7 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
 }
 
 fn make_current(name: &str) -> Outcome {
-    if !context::file()?.contexts.contains_key(name) {
+    if !context::load_file()?.contexts.contains_key(name) {
         let message = format!("there is no context {name:?}");
         return Err(Fault::new(Code::CONTEXT_NOT_FOUND, message)
             .hint("kctl context list")
@@ -39,7 +39,10 @@ fn make_current(name: &str) -> Outcome {
 
 /// Creates or updates a context, and makes it the current one. An existing one keeps its token.
 fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome {
-    let mut context = context::file()?.contexts.remove(name).unwrap_or_default();
+    let mut context = context::load_file()?
+        .contexts
+        .remove(name)
+        .unwrap_or_default();
     for url in &endpoints {
         endpoint::check_dial(url, context.insecure)?;
     }
@@ -54,7 +57,7 @@ fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome 
 }
 
 fn list(printer: &Printer) -> Outcome {
-    let file = context::file()?;
+    let file = context::load_file()?;
     let current = file.current.unwrap_or_default();
     let rows: Vec<_> = file
         .contexts

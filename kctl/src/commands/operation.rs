@@ -13,7 +13,7 @@ use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
 use crate::output::{Table, build_wide_table, format_time};
-use crate::progress;
+use crate::progress::verdict;
 pub use describe::describe;
 use intervention::Action;
 use lookup::Purpose;
@@ -38,7 +38,7 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
             let views =
                 batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
             batches::show(ctx, &id, &views)?;
-            progress::verdicts(&ctx.client, &views)
+            verdict::ensure_all_succeeded(&ctx.client, &views)
         }
         OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,

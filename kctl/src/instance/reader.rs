@@ -1,12 +1,16 @@
 //! Reads the Lua files of a package token by token, and finds the expressions that name modules or the plugin.
 //!
 //! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
+//! [`super::expression`] evaluates the expressions. In this file, `at` is the index of a token.
 
 use std::collections::BTreeMap;
 
 use kctl_package::{Span, Token, tokens};
 
 use super::expression::{Piece, Place, TableFields, Value};
+
+/// The longest name of a function to look for, such as `a.b:c`, in tokens.
+const MAX_NAME_TOKENS: usize = 16;
 
 /// A file with its path relative to a Lua root. Only Lua files have tokens.
 pub(super) struct Chunk<'a> {
@@ -61,7 +65,7 @@ pub(super) struct Argument<'a> {
     pub at: usize,
 }
 
-/// What one file has.
+/// The expressions of one file that may contain the plugin's name.
 #[derive(Default)]
 pub(super) struct Names<'a> {
     /// Arguments of `require`.
@@ -80,8 +84,9 @@ pub(super) fn read<'a>(chunks: &'a [Chunk<'a>]) -> Vec<Names<'a>> {
             .unzip()
     };
     // The first pass finds the constants that files take from each other.
-    let fields = pass(&TableFields::new()).1.into_iter().flatten().collect();
-    pass(&fields).0
+    let (_, fields_by_file) = pass(&TableFields::new());
+    let (names, _) = pass(&fields_by_file.into_iter().flatten().collect());
+    names
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,13 +102,29 @@ struct Scope<'a> {
     values: BTreeMap<&'a str, Value<'a>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Binding {
+    /// A new local variable.
+    Declare,
+    /// The nearest variable of that name, else a global.
+    Assign,
+}
+
+/// An assignment takes effect only after its expression, which still sees the old variable.
+struct PendingAssignment<'a> {
+    /// The token after the expression.
+    end: usize,
+    name: &'a str,
+    binding: Binding,
+    value: Value<'a>,
+}
+
 pub(super) struct Reader<'a, 'f> {
     chunks: &'a [Chunk<'a>],
     pub file: usize,
     pub fields: &'f TableFields<'a>,
     scopes: Vec<Scope<'a>>,
-    /// Assignments that take effect after their expression: (that token, variable, whether it is new, value).
-    pending: Vec<(usize, &'a str, bool, Value<'a>)>,
+    pending: Vec<PendingAssignment<'a>>,
     /// Variables of a `for` whose block has not begun.
     loop_variables: Vec<&'a str>,
     names: Names<'a>,
@@ -116,37 +137,36 @@ impl<'a, 'f> Reader<'a, 'f> {
             kind: ScopeKind::Block,
             values: BTreeMap::new(),
         }];
-        let (pending, loop_variables, names, own_fields) = Default::default();
         Self {
             chunks,
             file,
             fields,
             scopes,
-            pending,
-            loop_variables,
-            names,
-            own_fields,
+            pending: Vec::new(),
+            loop_variables: Vec::new(),
+            names: Names::default(),
+            own_fields: TableFields::new(),
         }
     }
 
     fn run(mut self) -> (Names<'a>, TableFields<'a>) {
         for (at, token) in self.chunks[self.file].tokens.iter().enumerate() {
-            while let Some((_, name, is_new, value)) = self.pending.pop_if(|(due, ..)| *due <= at) {
-                self.bind(name, is_new, value);
+            while let Some(assignment) = self.pending.pop_if(|pending| pending.end <= at) {
+                self.bind(assignment.name, assignment.binding, assignment.value);
             }
             match token {
-                Token::Sign(b'{') => self.open(ScopeKind::Table, Vec::new()),
-                Token::Name("if" | "repeat") => self.open(ScopeKind::Block, Vec::new()),
-                Token::Name("for") => self.loop_variables = self.list(at + 1),
+                Token::Sign(b'{') => self.open_scope(ScopeKind::Table, Vec::new()),
+                Token::Name("if" | "repeat") => self.open_scope(ScopeKind::Block, Vec::new()),
+                Token::Name("for") => self.loop_variables = self.read_name_list(at + 1),
                 Token::Name("do") => {
                     let variables = std::mem::take(&mut self.loop_variables);
-                    self.open(ScopeKind::Block, variables);
+                    self.open_scope(ScopeKind::Block, variables);
                 }
-                Token::Name("function") => self.function(at),
-                Token::Sign(b'}') | Token::Name("end" | "until") => self.close(),
-                Token::Name("local") => self.declaration(at),
-                Token::Name(name) => self.usage(at, name),
-                Token::Assign => self.assignment(at),
+                Token::Name("function") => self.read_function(at),
+                Token::Sign(b'}') | Token::Name("end" | "until") => self.close_scope(),
+                Token::Name("local") => self.read_declaration(at),
+                Token::Name(name) => self.read_name_use(at, name),
+                Token::Assign => self.read_assignment(at),
                 _ => {}
             }
         }
@@ -157,12 +177,12 @@ impl<'a, 'f> Reader<'a, 'f> {
         self.chunks[self.file].tokens.get(at)
     }
 
-    fn before(&self, at: usize, distance: usize) -> Option<&'a Token<'a>> {
+    fn token_before(&self, at: usize, distance: usize) -> Option<&'a Token<'a>> {
         self.token(at.checked_sub(distance)?)
     }
 
     /// The token after this one, or after the brackets that it opens.
-    pub fn after(&self, at: usize) -> usize {
+    pub fn index_after(&self, at: usize) -> usize {
         self.chunks[self.file]
             .ends
             .get(&at)
@@ -174,22 +194,26 @@ impl<'a, 'f> Reader<'a, 'f> {
         file_of(self.chunks, module)
     }
 
-    /// Where the source has the text of a string.
+    /// Where the source has the text of a string; `None` if escapes make the source differ from it.
     pub fn place_of_text(&self, at: usize) -> Option<Place> {
-        let (chunk, Some(Token::Text(text))) = (&self.chunks[self.file], self.token(at)) else {
+        let Some(Token::Text(text)) = self.token(at) else {
             return None;
         };
+        let chunk = &self.chunks[self.file];
         let bytes = chunk.spans[at].bytes.clone();
         let raw = &chunk.source[bytes.clone()];
-        let quote = if raw.starts_with(b"[") {
+        // A long string opens with `[[` or `[==[`.
+        let quote_length = if raw.starts_with(b"[") {
             raw[1..].iter().position(|b| *b == b'[')? + 2
         } else {
             1
         };
-        raw[quote..].starts_with(text.as_bytes()).then_some(Place {
-            file: self.file,
-            byte: bytes.start + quote,
-        })
+        raw[quote_length..]
+            .starts_with(text.as_bytes())
+            .then_some(Place {
+                file: self.file,
+                byte: bytes.start + quote_length,
+            })
     }
 
     /// Whether the token is the `...` of the file, and not that of a function.
@@ -205,7 +229,7 @@ impl<'a, 'f> Reader<'a, 'f> {
                 .all(|scope| scope.kind != ScopeKind::Function)
     }
 
-    pub fn variable(&self, name: &str) -> Value<'a> {
+    pub fn look_up_variable(&self, name: &str) -> Value<'a> {
         if name == "require" {
             return vec![Piece::Loader];
         }
@@ -220,19 +244,20 @@ impl<'a, 'f> Reader<'a, 'f> {
             .unwrap_or_else(|| vec![Piece::Unknown])
     }
 
-    fn bind(&mut self, name: &'a str, is_new: bool, value: Value<'a>) {
+    fn bind(&mut self, name: &'a str, binding: Binding, value: Value<'a>) {
         let owns = |scope: &Scope<'_>| {
-            scope.kind != ScopeKind::Table && (is_new || scope.values.contains_key(name))
+            scope.kind != ScopeKind::Table
+                && (binding == Binding::Declare || scope.values.contains_key(name))
         };
         let owner = self.scopes.iter().rposition(owns).unwrap_or(0);
         self.scopes[owner].values.insert(name, value);
     }
 
-    fn open(&mut self, kind: ScopeKind, unknown: Vec<&'a str>) {
+    fn open_scope(&mut self, kind: ScopeKind, unknown_variables: Vec<&'a str>) {
         /// Lua rejects deeper nesting.
-        const MOST_SCOPES: usize = 200;
-        if self.scopes.len() < MOST_SCOPES {
-            let values = unknown
+        const MAX_SCOPES: usize = 200;
+        if self.scopes.len() < MAX_SCOPES {
+            let values = unknown_variables
                 .into_iter()
                 .map(|name| (name, vec![Piece::Unknown]))
                 .collect();
@@ -240,7 +265,7 @@ impl<'a, 'f> Reader<'a, 'f> {
         }
     }
 
-    fn close(&mut self) {
+    fn close_scope(&mut self) {
         let is_nested = self.scopes.len() > 1;
         let Some(Scope {
             kind: ScopeKind::Table,
@@ -249,13 +274,14 @@ impl<'a, 'f> Reader<'a, 'f> {
         else {
             return;
         };
+        // A table with `fields` is a schema.
         if values.contains_key("fields") {
             self.names.plugin.extend(values.remove("name"));
         }
     }
 
     /// The names in `a, b, c`.
-    fn list(&self, mut at: usize) -> Vec<&'a str> {
+    fn read_name_list(&self, mut at: usize) -> Vec<&'a str> {
         let mut names = Vec::new();
         while let Some(Token::Name(name)) = self.token(at) {
             names.push(*name);
@@ -267,67 +293,74 @@ impl<'a, 'f> Reader<'a, 'f> {
         names
     }
 
-    fn function(&mut self, at: usize) {
+    /// Opens the scope of a function. Its first parameter is tracked, to find wrappers of `require`.
+    fn read_function(&mut self, at: usize) {
         let is_name = |at: &usize| {
             matches!(
                 self.token(*at),
                 Some(Token::Name(_) | Token::Sign(b'.' | b':'))
             )
         };
-        let open = at + 1 + (at + 1..).take(16).take_while(is_name).count();
-        let parameters = self.list(open + 1);
-        let name = match (self.before(at, 3), self.before(at, 2), self.token(at + 1)) {
+        let open = at + 1 + (at + 1..).take(MAX_NAME_TOKENS).take_while(is_name).count();
+        let parameters = self.read_name_list(open + 1);
+        let name = match (
+            self.token_before(at, 3),
+            self.token_before(at, 2),
+            self.token(at + 1),
+        ) {
+            // `function name(`
             (.., Some(Token::Name(name))) if open == at + 2 => Some(*name),
+            // `local name = function(`
             (Some(Token::Name("local")), Some(Token::Name(name)), _) => Some(*name),
             _ => None,
         };
 
         let first = parameters.first().copied();
-        self.open(ScopeKind::Function, parameters);
-        if let Some((name, first)) = name.zip(first) {
-            self.bind(first, true, vec![Piece::Parameter(name)]);
+        self.open_scope(ScopeKind::Function, parameters);
+        if let (Some(name), Some(first)) = (name, first) {
+            self.bind(first, Binding::Declare, vec![Piece::Parameter(name)]);
         }
     }
 
-    /// `local a` and `local a, b = …`; [`Self::assignment`] reads `local a = …`.
-    fn declaration(&mut self, at: usize) {
+    /// `local a` and `local a, b = …`; [`Self::read_assignment`] reads `local a = …`.
+    fn read_declaration(&mut self, at: usize) {
         if self.token(at + 2) != Some(&Token::Assign) {
-            for name in self.list(at + 1) {
-                self.bind(name, true, vec![Piece::Unknown]);
+            for name in self.read_name_list(at + 1) {
+                self.bind(name, Binding::Declare, vec![Piece::Unknown]);
             }
         }
     }
 
-    fn assignment(&mut self, at: usize) {
-        let Some(Token::Name(key)) = self.before(at, 1) else {
+    fn read_assignment(&mut self, at: usize) {
+        let Some(Token::Name(key)) = self.token_before(at, 1) else {
             return;
         };
-        let (value, end) = self.value(at + 1, 0);
+        let (value, end) = self.evaluate(at + 1, 0);
         if key.replace('_', "").eq_ignore_ascii_case("pluginname")
             || key.trim_start_matches('_') == "NAME"
         {
             self.names.plugin.push(value.clone());
         }
 
-        let before = self.before(at, 2);
-        match (
-            self.scopes
-                .last_mut()
-                .filter(|scope| scope.kind == ScopeKind::Table),
-            before,
-        ) {
-            (Some(table), _) => {
-                table.values.insert(key, value.clone());
-                self.note_field(key, value);
-            }
-            (None, Some(Token::Sign(b'.'))) => self.note_field(key, value),
-            // In `a, b = …` the first value is not b's.
-            (None, Some(Token::Sign(b',') | Token::Name("for"))) => {}
-            (None, _) => {
-                self.pending
-                    .push((end, key, before == Some(&Token::Name("local")), value))
-            }
+        if let Some(scope) = self.scopes.last_mut()
+            && scope.kind == ScopeKind::Table
+        {
+            scope.values.insert(key, value.clone());
+            return self.note_field(key, value);
         }
+        let binding = match self.token_before(at, 2) {
+            Some(Token::Sign(b'.')) => return self.note_field(key, value),
+            // In `a, b = …` the first value is not b's.
+            Some(Token::Sign(b',') | Token::Name("for")) => return,
+            Some(Token::Name("local")) => Binding::Declare,
+            _ => Binding::Assign,
+        };
+        self.pending.push(PendingAssignment {
+            end,
+            name: key,
+            binding,
+            value,
+        });
     }
 
     /// A key that a file assigns twice has no known value.
@@ -338,29 +371,32 @@ impl<'a, 'f> Reader<'a, 'f> {
             .or_insert(value);
     }
 
-    fn usage(&mut self, at: usize, name: &'a str) {
-        let owner = match (self.before(at, 2), self.before(at, 1)) {
+    /// Records the key if the name begins `ngx.shared[…]`, or the module if it is a call that loads one.
+    fn read_name_use(&mut self, at: usize, name: &'a str) {
+        // The table that has the name: `_G` for a variable, empty for the result of an expression.
+        let owner = match (self.token_before(at, 2), self.token_before(at, 1)) {
             (_, Some(Token::Name("function") | Token::Sign(b':'))) => return,
             (Some(Token::Name(owner)), Some(Token::Sign(b'.'))) => *owner,
             (_, Some(Token::Sign(b'.'))) => "",
             _ => "_G",
         };
-        if (owner, name, self.token(at + 1)) == ("ngx", "shared", Some(&Token::Sign(b'['))) {
+        if owner == "ngx" && name == "shared" && self.token(at + 1) == Some(&Token::Sign(b'[')) {
             self.names.dicts.push(Argument {
-                value: self.value(at + 2, 0).0,
+                value: self.evaluate(at + 2, 0).0,
                 at,
             });
         }
 
         let is_loader = |value: &Value<'_>| *value == [Piece::Loader];
+        // Which argument names the module: `pcall(require, name)`, `xpcall(require, handler, name)`.
         let position = match (owner, name) {
             ("_G", "pcall") => 1,
             ("_G", "xpcall") => 2,
             (_, "load_module_if_exists") => 0,
-            ("_G", _) if is_loader(&self.variable(name)) => 0,
+            ("_G", _) if is_loader(&self.look_up_variable(name)) => 0,
             _ => return,
         };
-        let arguments = self.arguments(at + 1, 0);
+        let arguments = self.evaluate_arguments(at + 1, 0);
         if position > 0
             && !arguments
                 .first()
@@ -372,8 +408,10 @@ impl<'a, 'f> Reader<'a, 'f> {
             return;
         };
         match value.as_slice() {
-            // The calls of that function name the modules.
-            [Piece::Parameter(function)] => self.bind(function, false, vec![Piece::Loader]),
+            // The enclosing function wraps `require`, so its calls name the modules.
+            [Piece::Parameter(function)] => {
+                self.bind(function, Binding::Assign, vec![Piece::Loader])
+            }
             _ => self.names.modules.push(Argument { value, at }),
         }
     }

@@ -1,6 +1,10 @@
 //! Moves a plugin's modules to another name, and changes the strings that refer to them.
 //!
-//! Modules beside the plugin stay shared between instances, unless they refer to the plugin. Those move into its directory.
+//! 1. Reject a plugin that computes its module names in a way that kctl cannot follow.
+//! 2. Collect the edits: `kong.plugins.OLD` in strings, and constants that are the old name.
+//! 3. Decide which libraries move. A library is a module outside the plugin's directory. It stays
+//!    shared between instances, unless it refers to the plugin; then the instance gets a copy.
+//! 4. Apply the edits, and read the result again to check that every `require` is as expected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,47 +12,51 @@ use kctl_package::{DECLARATION, LoadedPackage, Package, Scan, Token};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::expression::{Piece, Place, head};
+use super::expression::{Piece, Place, split_known_prefix};
 use super::reader::{Argument, Chunk, Names, file_of, read};
-use super::{Changes, edit, rebuild, unsupported, wrap};
+use super::{Changes, edit_module, rebuild, unsupported, wrap};
 
 const ROOT: &str = "kong.plugins.";
 /// The directory in the instance for modules that lay beside the plugin.
-const MOVED: &str = "_modules";
-const WRITE_IT_OUT: &str = "write the module's name as a string that begins with kong.plugins.NAME, or derive it from `...`";
+const MOVED_LIBRARIES_DIR: &str = "_modules";
+const CANNOT_FOLLOW_HINT: &str = "write the module's name as a string that begins with kong.plugins.NAME, or derive it from `...`";
 
 /// (path relative to a Lua root, content)
 type Files = Vec<(String, Vec<u8>)>;
-/// At each place: how many bytes to delete, and what to insert.
-type Edits = BTreeMap<Place, (usize, String)>;
+type Edits = BTreeMap<Place, Edit>;
+
+struct Edit {
+    bytes_to_delete: usize,
+    new_text: String,
+}
 
 pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
     let changes = Changes::of(&loaded.package);
-    let package = as_written(&loaded.package)?;
+    let package = remove_wrappers(&loaded.package)?;
     let files: Files = package
         .placed()
         .map(|(path, bytes)| (path, bytes.to_vec()))
         .collect();
     let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
     let old = package.plugin.as_str();
-    let own = package.files.len();
-    let plan = Plan {
+    let renamer = Renamer {
         old,
         new: new.as_str(),
-        own,
+        own_file_count: package.files.len(),
         names: read(&chunks),
         chunks: &chunks,
         origins: &loaded.origins,
     };
 
-    plan.can_follow()?;
-    // A constant with the plugin's name stays if it also names something that keeps its name, such as a dictionary.
-    let renamed = plan
-        .apply(plan.constants())
-        .or_else(|_| plan.apply(Edits::new()))?;
+    renamer.ensure_names_can_be_followed()?;
+    // Try to change the constants with the plugin's name too. They stay if one of them also names
+    // something that keeps its name, such as a shared dictionary.
+    let renamed = renamer
+        .apply(renamer.edit_constants())
+        .or_else(|_| renamer.apply(Edits::new()))?;
 
     for (placed, _) in &mut loaded.origins {
-        if let Some(file) = files.iter().position(|(path, _)| path == placed) {
+        if let Some(file) = files.iter().describe_position(|(path, _)| path == placed) {
             placed.clone_from(&renamed[file].0);
         }
     }
@@ -61,7 +69,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         ..changes
     };
     let package = rebuild(&package, new, renamed)
-        .and_then(|new| edit(&new, "handler", |s| wrap::handler(s, &changes)));
+        .and_then(|new| edit_module(&new, "handler", |s| wrap::wrap_handler(s, &changes)));
     Ok(LoadedPackage {
         package: package?,
         ..loaded
@@ -69,25 +77,23 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
 }
 
 /// The package without the code that an earlier `--as` or `--priority` added.
-fn as_written(package: &Package) -> Result<Package, Fault> {
-    edit(
-        &edit(package, "handler", |source| wrap::handler_parts(source).0)?,
-        "schema",
-        wrap::schema_as_written,
-    )
+fn remove_wrappers(package: &Package) -> Result<Package, Fault> {
+    let package = edit_module(package, "handler", |source| wrap::unwrap_handler(source).0)?;
+    edit_module(&package, "schema", wrap::unwrap_schema)
 }
 
-struct Plan<'a> {
+struct Renamer<'a> {
     old: &'a str,
     new: &'a str,
     /// How many of the files are the plugin's own; the modules beside it follow.
-    own: usize,
+    own_file_count: usize,
     chunks: &'a [Chunk<'a>],
     names: Vec<Names<'a>>,
+    /// Each file's path in the package, and its path in the user's sources.
     origins: &'a [(String, String)],
 }
 
-impl<'a> Plan<'a> {
+impl<'a> Renamer<'a> {
     /// All arguments of `require`, each with the number of its file.
     fn modules(&self) -> impl Iterator<Item = (usize, &Argument<'a>)> {
         self.names
@@ -97,18 +103,21 @@ impl<'a> Plan<'a> {
     }
 
     fn is_own(&self, module: &str) -> bool {
-        self.mentions(module.as_bytes()).next() == Some(ROOT.len())
+        self.find_mentions(module.as_bytes()).next() == Some(ROOT.len())
     }
 
     /// Where a text has the old name, in `kong.plugins.NAME` or `kong/plugins/NAME`.
-    fn mentions<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = usize> + 't {
+    fn find_mentions<'t>(&'t self, text: &'t [u8]) -> impl Iterator<Item = usize> + 't {
         let is_word = |at: usize| {
             text.get(at)
                 .is_some_and(|b| b.is_ascii_alphanumeric() || b"_-".contains(b))
         };
         (ROOT.len()..text.len()).filter(move |at| {
             let start = at - ROOT.len();
-            matches!(&text[start..*at], [b'k', b'o', b'n', b'g', b'.' | b'/', middle @ .., b'.' | b'/'] if middle == b"plugins")
+            let root = text[start..*at]
+                .iter()
+                .map(|&byte| if byte == b'/' { b'.' } else { byte });
+            root.eq(ROOT.bytes())
                 && text[*at..].starts_with(self.old.as_bytes())
                 && !is_word(at + self.old.len())
                 && !start.checked_sub(1).is_some_and(is_word)
@@ -116,7 +125,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The file as the user knows it, with the line of a token.
-    fn position(&self, file: usize, token: Option<usize>) -> String {
+    fn describe_position(&self, file: usize, token: Option<usize>) -> String {
         let chunk = &self.chunks[file];
         let path = self
             .origins
@@ -128,32 +137,35 @@ impl<'a> Plan<'a> {
         })
     }
 
-    fn lost(&self, file: usize, module: &Argument<'_>) -> Fault {
-        let position = self.position(file, Some(module.at));
+    fn cannot_follow_error(&self, file: usize, module: &Argument<'_>) -> Fault {
+        let position = self.describe_position(file, Some(module.at));
         unsupported(
             format!("{position} requires a module by a name that kctl cannot follow"),
-            WRITE_IT_OUT,
+            CANNOT_FOLLOW_HINT,
         )
     }
 
     /// Rejects names that may be the plugin's, but that no edit of a string changes.
-    fn can_follow(&self) -> Result<(), Fault> {
+    fn ensure_names_can_be_followed(&self) -> Result<(), Fault> {
         for (file, module) in self.modules() {
-            let (known, Some(next)) = head(&module.value) else {
+            let (prefix, Some(next)) = split_known_prefix(&module.value) else {
                 continue;
             };
             let may_be_own =
-                format!("{ROOT}{}", self.old).starts_with(&known) && !self.is_own(&known);
+                format!("{ROOT}{}", self.old).starts_with(&prefix) && !self.is_own(&prefix);
             // A library loads what its caller names, and the caller's strings are changed.
-            let is_library = file >= self.own && known.is_empty();
+            let is_library = file >= self.own_file_count && prefix.is_empty();
             if may_be_own && !is_library && *next != Piece::FromModuleName {
-                return Err(self.lost(file, module));
+                return Err(self.cannot_follow_error(file, module));
             }
         }
 
-        for (file, chunk) in self.chunks.iter().enumerate().take(self.own) {
-            let refusal = |token, why: &str, hint| {
-                unsupported(format!("{} {why}", self.position(file, token)), hint)
+        for (file, chunk) in self.chunks.iter().enumerate().take(self.own_file_count) {
+            let error_at = |token, why: &str, hint| {
+                unsupported(
+                    format!("{} {why}", self.describe_position(file, token)),
+                    hint,
+                )
             };
             if let Some(dict) = self.names[file]
                 .dicts
@@ -161,38 +173,43 @@ impl<'a> Plan<'a> {
                 .find(|d| d.value.contains(&Piece::FromModuleName))
             {
                 let why = "derives the name of a shared dictionary from the plugin's name";
-                return Err(refusal(
+                return Err(error_at(
                     Some(dict.at),
                     why,
                     "write the dictionary's name as a string",
                 ));
             }
+            // A C module has its name compiled into its entry point.
             let is_native = chunk.path.ends_with(".so")
                 && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
-            if is_native
-                || chunk.path.ends_with(DECLARATION) && self.mentions(chunk.source).next().is_some()
-            {
+            let declares_module = chunk.path.ends_with(DECLARATION)
+                && self.find_mentions(chunk.source).next().is_some();
+            if is_native || declares_module {
                 let why = "has a module name that kctl cannot change";
-                return Err(refusal(None, why, "copy the plugin and change it by hand"));
+                return Err(error_at(None, why, "copy the plugin and change it by hand"));
             }
         }
         Ok(())
     }
 
-    fn replacement(&self, place: Place) -> (Place, (usize, String)) {
-        (place, (self.old.len(), self.new.to_owned()))
+    fn replacement(&self, place: Place) -> (Place, Edit) {
+        let edit = Edit {
+            bytes_to_delete: self.old.len(),
+            new_text: self.new.to_owned(),
+        };
+        (place, edit)
     }
 
     /// Edits of the plugin's own constants that are its name.
-    fn constants(&self) -> Edits {
+    fn edit_constants(&self) -> Edits {
         let values = self
             .names
             .iter()
-            .take(self.own)
+            .take(self.own_file_count)
             .flat_map(|names| &names.plugin);
         let places = values.filter_map(|value| match value.as_slice() {
             [Piece::Literal(text, place)] if *text == self.old => {
-                place.filter(|place| place.file < self.own)
+                place.filter(|place| place.file < self.own_file_count)
             }
             _ => None,
         });
@@ -200,7 +217,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Edits of all strings with a whole module name, and of the pieces from which the code builds one.
-    fn module_names(&self) -> Edits {
+    fn edit_module_names(&self) -> Edits {
         let mut edits = Edits::new();
         for (file, chunk) in self.chunks.iter().enumerate() {
             let strings = chunk
@@ -209,7 +226,7 @@ impl<'a> Plan<'a> {
                 .zip(&chunk.spans)
                 .filter(|(token, _)| matches!(token, Token::Text(_)));
             for (_, span) in strings {
-                let mentions = self.mentions(&chunk.source[span.bytes.clone()]);
+                let mentions = self.find_mentions(&chunk.source[span.bytes.clone()]);
                 edits.extend(mentions.map(|at| {
                     self.replacement(Place {
                         file,
@@ -219,74 +236,84 @@ impl<'a> Plan<'a> {
             }
         }
 
-        for (_, module) in self
-            .modules()
-            .filter(|(_, module)| self.is_own(&head(&module.value).0))
-        {
-            let mut offset = ROOT.len();
-            for piece in &module.value {
-                let Piece::Literal(text, place) = piece else {
-                    break;
-                };
-                if offset < text.len() {
-                    let place = place
-                        .filter(|_| text.as_bytes()[offset..].starts_with(self.old.as_bytes()));
-                    edits.extend(place.map(|place| {
-                        self.replacement(Place {
-                            byte: place.byte + offset,
-                            ..place
-                        })
-                    }));
-                    break;
-                }
-                offset -= text.len();
+        for (_, module) in self.modules() {
+            if self.is_own(&split_known_prefix(&module.value).0)
+                && let Some(place) = self.find_old_name(&module.value)
+            {
+                edits.extend([self.replacement(place)]);
             }
         }
         edits
     }
 
+    /// Finds the literal that supplies OLD in a computed `kong.plugins.OLD…`.
+    fn find_old_name(&self, pieces: &[Piece<'_>]) -> Option<Place> {
+        let mut offset = ROOT.len();
+        for piece in pieces {
+            let Piece::Literal(text, place) = piece else {
+                return None;
+            };
+            if offset >= text.len() {
+                offset -= text.len();
+                continue;
+            }
+            if !text.as_bytes()[offset..].starts_with(self.old.as_bytes()) {
+                return None;
+            }
+            return place.map(|place| Place {
+                byte: place.byte + offset,
+                ..place
+            });
+        }
+        None
+    }
+
     /// The file that an argument of `require` names, if it is a constant.
-    fn target(&self, module: &Argument<'_>) -> Option<usize> {
-        let (name, None) = head(&module.value) else {
+    fn find_required_file(&self, module: &Argument<'_>) -> Option<usize> {
+        let (name, None) = split_known_prefix(&module.value) else {
             return None;
         };
         file_of(self.chunks, &name)
     }
 
     /// Finds the extra modules that each instance needs its own copy of: edited modules, and modules that require them.
-    fn moved(&self, edits: &Edits) -> Result<BTreeSet<usize>, Fault> {
+    fn find_libraries_to_move(&self, edits: &Edits) -> Result<BTreeSet<usize>, Fault> {
         let mut moved: BTreeSet<usize> = edits
             .keys()
             .map(|place| place.file)
-            .filter(|file| *file >= self.own)
+            .filter(|file| *file >= self.own_file_count)
             .collect();
         let requires: Vec<(usize, usize)> = self
             .modules()
-            .filter_map(|(file, module)| Some((file, self.target(module)?)))
+            .filter_map(|(file, module)| Some((file, self.find_required_file(module)?)))
             .collect();
-        let follows = |moved: &BTreeSet<usize>, &(file, target): &(usize, usize)| {
-            file >= self.own
+        let must_move_too = |moved: &BTreeSet<usize>, &(file, target): &(usize, usize)| {
+            file >= self.own_file_count
                 && !moved.contains(&file)
-                && (target < self.own || moved.contains(&target))
+                && (target < self.own_file_count || moved.contains(&target))
         };
-        while let Some((file, _)) = requires.iter().find(|require| follows(&moved, require)) {
+        while let Some((file, _)) = requires
+            .iter()
+            .find(|require| must_move_too(&moved, require))
+        {
             moved.insert(*file);
         }
 
+        // A name that is only partly known cannot be edited, so it must not reach a moved file.
         for (file, module) in self.modules() {
-            let reach = match head(&module.value) {
-                (known, Some(_)) if !known.is_empty() => known.replace('.', "/"),
+            let path_prefix = match split_known_prefix(&module.value) {
+                (prefix, Some(_)) if !prefix.is_empty() => prefix.replace('.', "/"),
                 // A name relative to the module's own.
-                (_, Some(Piece::FromModuleName)) if file >= self.own => {
+                (_, Some(Piece::FromModuleName)) if file >= self.own_file_count => {
                     self.chunks[file].path.split(['/', '.']).take(1).collect()
                 }
                 _ => continue,
             };
             if moved
                 .iter()
-                .any(|moved| self.chunks[*moved].path.starts_with(&reach))
+                .any(|moved| self.chunks[*moved].path.starts_with(&path_prefix))
             {
-                return Err(self.lost(file, module));
+                return Err(self.cannot_follow_error(file, module));
             }
         }
         Ok(moved)
@@ -294,68 +321,77 @@ impl<'a> Plan<'a> {
 
     /// Renames the modules and applies `edits`. Returns the files of the instance in their original order.
     fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
-        edits.extend(self.module_names());
-        let moved = self.moved(&edits)?;
+        edits.extend(self.edit_module_names());
+        let moved = self.find_libraries_to_move(&edits)?;
         let is_moved = |module: &Argument<'_>| {
-            self.target(module)
+            self.find_required_file(module)
                 .is_some_and(|file| moved.contains(&file))
         };
-        let inside = format!("{ROOT}{}.{MOVED}.", self.new);
+        let moved_prefix = format!("{ROOT}{}.{MOVED_LIBRARIES_DIR}.", self.new);
         for (file, module) in self.modules().filter(|(_, module)| is_moved(module)) {
             let start = Place {
                 file,
                 byte: self.chunks[file].spans[module.at].bytes.start,
             };
-            match (&self.chunks[file].tokens[module.at], module.value.first()) {
-                (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => {
-                    edits.insert(*place, (0, inside.clone()))
-                }
-                _ => edits.insert(start, (0, format!("\"{inside}\" .. "))),
-            };
+            let (place, new_text) =
+                match (&self.chunks[file].tokens[module.at], module.value.first()) {
+                    // The prefix goes inside a string, and in front of any other expression.
+                    (Token::Text(_), Some(Piece::Literal(_, Some(place)))) => {
+                        (*place, moved_prefix.clone())
+                    }
+                    _ => (start, format!("\"{moved_prefix}\" .. ")),
+                };
+            edits.insert(
+                place,
+                Edit {
+                    bytes_to_delete: 0,
+                    new_text,
+                },
+            );
         }
 
-        let file = |(file, chunk): (usize, &Chunk<'_>)| {
+        let rewrite_file = |(file, chunk): (usize, &Chunk<'_>)| {
             let path = match chunk
                 .path
                 .strip_prefix(&format!("kong/plugins/{}/", self.old))
             {
                 Some(rest) => format!("kong/plugins/{}/{rest}", self.new),
-                None if moved.contains(&file) => inside.replace('.', "/") + chunk.path,
+                None if moved.contains(&file) => moved_prefix.replace('.', "/") + chunk.path,
                 None => chunk.path.to_owned(),
             };
-            (path, edited(chunk.source, file, &edits))
+            (path, apply_edits(chunk.source, file, &edits))
         };
-        let files: Files = self.chunks.iter().enumerate().map(file).collect();
+        let files: Files = self.chunks.iter().enumerate().map(rewrite_file).collect();
 
-        self.compare(&files, |module| match head(&module.value).0 {
+        self.verify_edits(&files, |module| match split_known_prefix(&module.value).0 {
             name if self.is_own(&name) => name.replacen(
                 &format!("{ROOT}{}", self.old),
                 &format!("{ROOT}{}", self.new),
                 1,
             ),
-            name if is_moved(module) => format!("{inside}{name}"),
+            name if is_moved(module) => format!("{moved_prefix}{name}"),
             name => name,
         })?;
         Ok(files)
     }
 
     /// Reads the edited files again: each `require` must name the expected module, and each dictionary the same one.
-    fn compare(
+    fn verify_edits(
         &self,
         files: &Files,
         expected: impl Fn(&Argument<'_>) -> String,
     ) -> Result<(), Fault> {
         let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
         let names = read(&chunks);
-        let mut after = names
+        let mut new_names = names
             .iter()
             .flat_map(|names| &names.modules)
-            .map(|module| head(&module.value).0);
+            .map(|module| split_known_prefix(&module.value).0);
         if let Some((file, module)) = self
             .modules()
-            .find(|(_, module)| after.next() != Some(expected(module)))
+            .find(|(_, module)| new_names.next() != Some(expected(module)))
         {
-            return Err(self.lost(file, module));
+            return Err(self.cannot_follow_error(file, module));
         }
 
         let dicts = |chunk: &Chunk<'_>| Scan::of(chunk.source).dicts;
@@ -369,7 +405,7 @@ impl<'a> Plan<'a> {
             Some(file) => Err(unsupported(
                 format!(
                     "{} names modules and a shared dictionary with one constant",
-                    self.position(file, None)
+                    self.describe_position(file, None)
                 ),
                 "write the dictionary's name as a string of its own",
             )),
@@ -377,17 +413,18 @@ impl<'a> Plan<'a> {
     }
 }
 
-fn edited(source: &[u8], file: usize, edits: &Edits) -> Vec<u8> {
+fn apply_edits(source: &[u8], file: usize, edits: &Edits) -> Vec<u8> {
     let mut result = Vec::new();
-    let mut done = 0;
-    for (place, (length, text)) in edits.range(
-        Place { file, byte: 0 }..Place {
-            file: file + 1,
-            byte: 0,
-        },
-    ) {
-        result.extend([&source[done.min(place.byte)..place.byte], text.as_bytes()].concat());
-        done = place.byte + length;
+    let mut copied_up_to = 0;
+    let start = Place { file, byte: 0 };
+    let end = Place {
+        file: file + 1,
+        byte: 0,
+    };
+    for (place, edit) in edits.range(start..end) {
+        result.extend(&source[copied_up_to.min(place.byte)..place.byte]);
+        result.extend(edit.new_text.as_bytes());
+        copied_up_to = place.byte + edit.bytes_to_delete;
     }
-    [&result, &source[done..]].concat()
+    [&result, &source[copied_up_to..]].concat()
 }

@@ -17,7 +17,8 @@ const NAME: &str = "\nend\n\n-- Added by kctl for --as.\nlocal schema = {}\n\
 const NAME_END: &str = "\"\nreturn schema\n";
 const ORIGINAL: &str = "\n-- Added by kctl for --as: this is an instance of ";
 
-pub(super) fn handler(source: &[u8], changes: &Changes) -> Vec<u8> {
+/// Adds to a handler's source a comment with the original plugin, and the code that sets PRIORITY.
+pub(super) fn wrap_handler(source: &[u8], changes: &Changes) -> Vec<u8> {
     let note = changes
         .original
         .as_ref()
@@ -25,52 +26,45 @@ pub(super) fn handler(source: &[u8], changes: &Changes) -> Vec<u8> {
         .unwrap_or_default();
     let source = [source, note.as_bytes()].concat();
     match changes.priority {
-        Some(priority) => wrapped(&source, &format!("{PRIORITY}{priority}{PRIORITY_END}")),
+        Some(priority) => add_wrapper(&source, &format!("{PRIORITY}{priority}{PRIORITY_END}")),
         None => source,
     }
 }
 
-/// The arguments of [`handler`] that give this source.
-pub(super) fn handler_parts(source: &[u8]) -> (Vec<u8>, Changes) {
-    let (source, priority) = match unwrapped(source, PRIORITY, PRIORITY_END) {
+/// The reverse of [`wrap_handler`]: returns the source as written, and the changes.
+pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
+    let (source, priority) = match strip_wrapper(source, PRIORITY, PRIORITY_END) {
         Some((inner, priority)) => (inner, Some(priority)),
         None => (source.to_vec(), None),
     };
-    match last_value::<PluginName>(&source, ORIGINAL, "\n") {
-        Some((rest, name)) => (
-            rest.to_vec(),
-            Changes {
-                original: Some(name.to_string()),
-                priority,
-            },
-        ),
-        None => (
-            source,
-            Changes {
-                original: None,
-                priority,
-            },
-        ),
-    }
+    let (source, original) = match split_off_last_value::<PluginName>(&source, ORIGINAL, "\n") {
+        Some((rest, name)) => (rest.to_vec(), Some(name.to_string())),
+        None => (source, None),
+    };
+    (source, Changes { original, priority })
 }
 
-pub(super) fn schema(source: &[u8], name: &PluginName) -> Vec<u8> {
-    wrapped(source, &format!("{NAME}{name}{NAME_END}"))
+pub(super) fn wrap_schema(source: &[u8], name: &PluginName) -> Vec<u8> {
+    add_wrapper(source, &format!("{NAME}{name}{NAME_END}"))
 }
 
-/// The source without what [`schema`] added.
-pub(super) fn schema_as_written(source: &[u8]) -> Vec<u8> {
-    unwrapped::<PluginName>(source, NAME, NAME_END)
+/// The source without what [`wrap_schema`] added.
+pub(super) fn unwrap_schema(source: &[u8]) -> Vec<u8> {
+    strip_wrapper::<PluginName>(source, NAME, NAME_END)
         .map_or_else(|| source.to_vec(), |(inner, _)| inner)
 }
 
-fn wrapped(source: &[u8], tail: &str) -> Vec<u8> {
+fn add_wrapper(source: &[u8], tail: &str) -> Vec<u8> {
     let (before, code) = source.split_at(start_of_code(source));
     [before, HEAD.as_bytes(), code, tail.as_bytes()].concat()
 }
 
-fn unwrapped<T: std::str::FromStr>(source: &[u8], open: &str, close: &str) -> Option<(Vec<u8>, T)> {
-    let (source, value) = last_value(source, open, close)?;
+fn strip_wrapper<T: std::str::FromStr>(
+    source: &[u8],
+    open: &str,
+    close: &str,
+) -> Option<(Vec<u8>, T)> {
+    let (source, value) = split_off_last_value(source, open, close)?;
     let (before, code) = source.split_at(start_of_code(source));
     Some((
         [before, code.strip_prefix(HEAD.as_bytes())?].concat(),
@@ -79,7 +73,7 @@ fn unwrapped<T: std::str::FromStr>(source: &[u8], open: &str, close: &str) -> Op
 }
 
 /// Splits a source that ends with `open`, a value and `close`.
-fn last_value<'s, T: std::str::FromStr>(
+fn split_off_last_value<'s, T: std::str::FromStr>(
     source: &'s [u8],
     open: &str,
     close: &str,
@@ -98,9 +92,11 @@ fn last_value<'s, T: std::str::FromStr>(
 /// Lua skips a byte order mark and a line with `#`, but only at the very start.
 fn start_of_code(source: &[u8]) -> usize {
     let code = source.strip_prefix("\u{feff}".as_bytes()).unwrap_or(source);
-    let shebang = code
-        .iter()
-        .position(|b| *b == b'\n')
-        .filter(|_| code.starts_with(b"#"));
-    source.len() - code.len() + shebang.map_or(0, |end| end + 1)
+    let mark_length = source.len() - code.len();
+    if code.starts_with(b"#")
+        && let Some(line_end) = code.iter().position(|byte| *byte == b'\n')
+    {
+        return mark_length + line_end + 1;
+    }
+    mark_length
 }

@@ -1,4 +1,7 @@
-//! Runs the member and the agent, each on a thread of its own: the command blocks while it lints or asks a question.
+//! Runs the embedded member and agent of `--local`, connected by a network inside this process.
+//!
+//! Each has a thread of its own, because the command blocks while it lints or asks a question. The
+//! agent's thread also handles signals, so that it can end its child processes before kctl exits.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -32,11 +35,13 @@ use super::settle;
 use crate::client::{Api as _, Client, ClusterApi, Connection, NodeApi};
 use crate::command_effect::Effect;
 
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.
-const START: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// As much as a main thread has.
-const STACK: usize = 8 << 20;
+const STACK_BYTES: usize = 8 << 20;
+/// Shells report a death by signal as this number plus that of the signal.
+const SIGNAL_EXIT_BASE: i32 = 128;
 const SEE_LOG: &str = "see the file state/log in KCTL_LOCAL_DIR";
 
 pub struct Daemons {
@@ -44,7 +49,9 @@ pub struct Daemons {
     pub gateway: Arc<Kong>,
     node: NodeId,
     prefix: PathBuf,
+    /// What the agent first observed of Kong.
     kong: watch::Receiver<Option<KongFacts>>,
+    /// The error with which a daemon has ended.
     failure: watch::Receiver<Option<Fault>>,
     stop: CancellationToken,
     agent: JoinHandle<()>,
@@ -89,19 +96,19 @@ impl Daemons {
         (config, lock): (Config, DirectoryLock),
         request: &Request,
     ) -> Result<Self, Fault> {
-        kctl_control_plane::DAEMON.log_to_file(directory.log()?);
+        kctl_control_plane::DAEMON.log_to_file(directory.open_log()?);
         let member = member_config(directory);
         let url = member.address()?.grpc;
         let network = Arc::new(InProcess::new(member.listen.grpc));
         let client = Client::local(url.clone(), network.clone())?;
-        let (failed, failure) = watch::channel(None);
+        let (failure_sender, failure) = watch::channel(None);
 
         // The member needs no stop: it has synced all that it acknowledged.
         let ports = ports::Ports {
             network: network.clone(),
             ..ports::Ports::default()
         };
-        spawn(failed.clone(), async move || {
+        spawn(failure_sender.clone(), async move || {
             server::run(member, ports, CancellationToken::new())
                 .await
                 .map(|()| None)
@@ -112,40 +119,23 @@ impl Daemons {
             is_passive: request.effect != Effect::Changes,
             ..config
         };
-        let for_change = request.changes_plugins;
-        let located = config.kong()?;
-        let prefix = located.prefix.clone();
-        let gateway = Arc::new(Kong::new(located));
-        let (observed, kong) = watch::channel(None);
+        let kong_config = config.kong()?;
+        let prefix = kong_config.prefix.clone();
+        let gateway = Arc::new(Kong::new(kong_config));
+        let (facts_sender, kong) = watch::channel(None);
         let stop = CancellationToken::new();
-        let own_client = client.clone();
-        let own_gateway = gateway.clone();
-        let stopped = stop.clone();
         let node = config.node.clone();
-        let agent = spawn(failed, async move || {
-            let (rejection, rejected) = watch::channel(None);
-            let agent = async {
-                // An agent that finds no leader pauses before its next try.
-                tokio::join!(
-                    own_gateway.warm_up(for_change),
-                    until(&own_client, has_leader)
-                )
-                .1?;
-                observed.send_replace(Some(own_gateway.observe().await.facts));
-                let ports = entry::Ports {
-                    gateway: own_gateway.clone(),
-                    network,
-                    rejection,
-                };
-                entry::run(config, ports, CancellationToken::new()).await
-            };
-            tokio::select! {
-                ended = agent => ended.map(|()| None),
-                Some(fault) = mismatch(rejected) => Err(fault),
-                () = stopped.cancelled() => Ok(None),
-                signal = interruption(&own_client) => signal.map(Some),
-            }
-        })?;
+        let embedded_agent = EmbeddedAgent {
+            config,
+            client: client.clone(),
+            gateway: gateway.clone(),
+            network,
+            changes_plugins: request.changes_plugins,
+            facts_sender,
+            stop: stop.clone(),
+        };
+        let agent = spawn(failure_sender, async move || embedded_agent.run().await)?;
+
         Ok(Self {
             client,
             gateway,
@@ -160,7 +150,7 @@ impl Daemons {
     }
 
     /// Waits until the member knows the state of the node.
-    pub async fn ready(&self) -> Result<KongFacts, Fault> {
+    pub async fn wait_until_ready(&self) -> Result<KongFacts, Fault> {
         let request = GetNodeRequest {
             id: self.node.to_string(),
             with_modules: false,
@@ -172,12 +162,12 @@ impl Daemons {
                 .map(Response::into_inner);
             node.is_ok_and(|node| node.has_newest_spec)
         };
-        until(&self.client, has_reported).await?;
+        poll_until(&self.client, has_reported).await?;
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
     /// Returns once a daemon has ended by itself.
-    pub async fn failure(&self) -> Fault {
+    pub async fn wait_for_failure(&self) -> Fault {
         let failure = self
             .failure
             .clone()
@@ -185,7 +175,7 @@ impl Daemons {
             .await
             .ok()
             .and_then(|fault| fault.clone());
-        failure.unwrap_or_else(crashed)
+        failure.unwrap_or_else(crash_error)
     }
 
     pub fn stop(self) {
@@ -196,9 +186,50 @@ impl Daemons {
     }
 }
 
-/// `daemon` may return a signal, which then ends the process.
+/// What the agent's thread needs.
+struct EmbeddedAgent {
+    config: Config,
+    client: Client,
+    gateway: Arc<Kong>,
+    network: Arc<InProcess>,
+    changes_plugins: bool,
+    facts_sender: watch::Sender<Option<KongFacts>>,
+    stop: CancellationToken,
+}
+
+impl EmbeddedAgent {
+    /// Runs the agent until it fails or is stopped, or until a signal arrives, which it returns.
+    async fn run(self) -> Result<Option<SignalKind>, Fault> {
+        let (rejection, rejections) = watch::channel(None);
+        let agent = async {
+            // Wait for the leader here: an agent that finds none pauses before its next try.
+            let (_, election) = tokio::join!(
+                self.gateway.warm_up(self.changes_plugins),
+                poll_until(&self.client, is_leader_ready)
+            );
+            election?;
+
+            let facts = self.gateway.observe().await.facts;
+            self.facts_sender.send_replace(Some(facts));
+            let ports = entry::Ports {
+                gateway: self.gateway.clone(),
+                network: self.network,
+                rejection,
+            };
+            entry::run(self.config, ports, CancellationToken::new()).await
+        };
+        tokio::select! {
+            result = agent => result.map(|()| None),
+            Some(fault) = wait_for_permanent_rejection(rejections) => Err(fault),
+            () = self.stop.cancelled() => Ok(None),
+            signal = wait_for_exit_signal(&self.client) => signal.map(Some),
+        }
+    }
+}
+
+/// Runs `daemon` on a new thread. If it returns a signal, the process exits.
 fn spawn(
-    failed: watch::Sender<Option<Fault>>,
+    failure_sender: watch::Sender<Option<Fault>>,
     daemon: impl AsyncFnOnce() -> Result<Option<SignalKind>, Fault> + Send + 'static,
 ) -> Result<JoinHandle<()>, Fault> {
     let internal = |error: std::io::Error| {
@@ -208,35 +239,40 @@ fn spawn(
         .enable_all()
         .build()
         .map_err(internal)?;
-    let life = move || {
-        let ended =
+    let thread_main = move || {
+        let result =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
         // This ends the agent's commands and its scratch Kong.
         drop(runtime);
-        match ended.unwrap_or_else(|_| Err(crashed())) {
-            Ok(Some(signal)) => std::process::exit(128 + signal.as_raw_value()),
+        match result.unwrap_or_else(|_| Err(crash_error())) {
+            Ok(Some(signal)) => std::process::exit(SIGNAL_EXIT_BASE + signal.as_raw_value()),
             Ok(None) => {}
-            Err(fault) => drop(failed.send_replace(Some(fault))),
+            Err(fault) => drop(failure_sender.send_replace(Some(fault))),
         }
     };
     thread::Builder::new()
-        .stack_size(STACK)
-        .spawn(life)
+        .stack_size(STACK_BYTES)
+        .spawn(thread_main)
         .map_err(internal)
 }
 
 /// Returns once the member rejects the agent for good.
-async fn mismatch(mut rejected: watch::Receiver<Option<Fault>>) -> Option<Fault> {
-    let lasting = [
+async fn wait_for_permanent_rejection(
+    mut rejections: watch::Receiver<Option<Fault>>,
+) -> Option<Fault> {
+    let permanent_codes = [
         Code::AGENT_AHEAD,
         Code::AGENT_ROLLED_BACK,
         Code::EPOCH_CHANGED,
         Code::NODE_ID_IN_USE,
     ];
-    let is_lasting =
-        |fault: &Option<Fault>| fault.as_ref().is_some_and(|f| lasting.contains(&f.code));
-    let code = rejected
-        .wait_for(is_lasting)
+    let is_permanent = |fault: &Option<Fault>| {
+        fault
+            .as_ref()
+            .is_some_and(|f| permanent_codes.contains(&f.code))
+    };
+    let code = rejections
+        .wait_for(is_permanent)
         .await
         .ok()?
         .as_ref()?
@@ -247,12 +283,13 @@ async fn mismatch(mut rejected: watch::Receiver<Option<Fault>>) -> Option<Fault>
     Some(Fault::new(Code::STATE_DIR, message).hint("restore the whole directory from one backup"))
 }
 
-fn crashed() -> Fault {
+fn crash_error() -> Fault {
     Fault::new(Code::INTERNAL, "the embedded member or agent has crashed").hint(SEE_LOG)
 }
 
-/// Below the newest feature level, operations would run without the checks on traffic.
-async fn has_leader(connection: Connection) -> bool {
+/// Whether the member leads and has raised its feature level. Below the newest level, operations
+/// would run without the checks on traffic.
+async fn is_leader_ready(connection: Connection) -> bool {
     let cluster = ClusterApi::over(connection)
         .cluster(ClusterRequest {})
         .await
@@ -262,25 +299,30 @@ async fn has_leader(connection: Connection) -> bool {
     })
 }
 
-/// Asks faster than the client's retries would.
-async fn until(client: &Client, holds: impl AsyncFn(Connection) -> bool) -> Result<(), Fault> {
+/// Polls `condition` more often than the client's retries would, to start the command sooner.
+async fn poll_until(
+    client: &Client,
+    condition: impl AsyncFn(Connection) -> bool,
+) -> Result<(), Fault> {
     let connection = client.connect_any().await?;
-    let asking = async {
-        while !holds(connection.clone()).await {
-            tokio::time::sleep(POLL).await;
+    let poll = async {
+        while !condition(connection.clone()).await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(START, asking).await.map_err(|_| {
-        Fault::new(
-            Code::UNREACHABLE,
-            "the embedded member and agent did not start in time",
-        )
-        .hint(SEE_LOG)
-    })
+    tokio::time::timeout(START_TIMEOUT, poll)
+        .await
+        .map_err(|_| {
+            Fault::new(
+                Code::UNREACHABLE,
+                "the embedded member and agent did not start in time",
+            )
+            .hint(SEE_LOG)
+        })
 }
 
 /// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about to be rolled back.
-async fn interruption(client: &Client) -> Result<SignalKind, Fault> {
+async fn wait_for_exit_signal(client: &Client) -> Result<SignalKind, Fault> {
     let kinds = [
         SignalKind::interrupt(),
         SignalKind::terminate(),
@@ -290,13 +332,14 @@ async fn interruption(client: &Client) -> Result<SignalKind, Fault> {
     let mut signals =
         signals.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot handle signals: {e}")))?;
 
-    let mut may_go_on = true;
+    let mut is_first_ctrl_c = true;
     loop {
         let (_, index, _) =
             futures_util::future::select_all(signals.iter_mut().map(|s| Box::pin(s.recv()))).await;
         let view = client.status().await.unwrap_or_default();
         let is_ctrl_c = kinds[index] == SignalKind::interrupt();
-        if is_ctrl_c && settle::is_working(&view) && std::mem::take(&mut may_go_on) {
+        if is_ctrl_c && settle::is_working(&view) && is_first_ctrl_c {
+            is_first_ctrl_c = false;
             eprintln!(
                 "\nfinishing the change, which may still be rolled back; to stop at once, press Ctrl-C again"
             );

@@ -1,4 +1,4 @@
-//! `KCTL_LOCAL_DIR`: all that `--local` keeps.
+//! Creates, checks and locks the directory in which `--local` keeps its data (`KCTL_LOCAL_DIR`).
 //!
 //! ```text
 //! local.toml                where Kong is; the keys of an agent's configuration
@@ -29,7 +29,8 @@ const VARIABLE: &str = "KCTL_LOCAL_DIR";
 const HINT: &str =
     "set KCTL_LOCAL_DIR to a new directory that you may write and Kong's workers may read";
 /// A longer log is replaced by a new one.
-const LOG_BYTES: u64 = 4 << 20;
+const MAX_LOG_BYTES: u64 = 4 << 20;
+const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 /// The directory, locked against other commands.
 #[derive(Debug)]
@@ -38,17 +39,17 @@ pub struct Directory {
     _lock: LockFile,
 }
 
-/// The Lua directories of kctl that a kong.conf names.
-pub fn lua_dirs_in(conf: &Path) -> Vec<PathBuf> {
+/// Finds kctl's Lua directories in a kong.conf, by their entries `LUA_DIR/gen/N/?.lua`.
+pub fn find_lua_dirs(conf: &Path) -> Vec<PathBuf> {
     let file = ConfFile::read(conf, Dialect::default().grammar).ok();
     let path = file
         .and_then(|file| file.conf.get("lua_package_path"))
         .unwrap_or_default();
-    let link_dirs = path
+    let parents = path
         .split(';')
         .filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
-    let dirs = link_dirs
-        .filter(|all| all.ends_with("gen"))
+    let dirs = parents
+        .filter(|parent| parent.ends_with("gen"))
         .filter_map(Path::parent);
     dirs.filter(|dir| dir.join("store").is_dir())
         .map(Path::to_owned)
@@ -56,28 +57,29 @@ pub fn lua_dirs_in(conf: &Path) -> Vec<PathBuf> {
 }
 
 /// The directory of `--local` that has this Lua directory, unless an agent has taken it over.
-pub fn around(lua_dir: &Path) -> Option<&Path> {
+pub fn find_root_of(lua_dir: &Path) -> Option<&Path> {
     lua_dir
         .parent()
         .filter(|root| root.join("local.toml").exists() && root.join("state").exists())
 }
 
-fn chosen() -> Option<PathBuf> {
+/// `KCTL_LOCAL_DIR`, else the default for this user.
+fn choose_root() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
-    let own =
+    let state_home =
         || variable("XDG_STATE_HOME").or_else(|| Some(std::env::home_dir()?.join(".local/state")));
     match variable(VARIABLE) {
         None if rustix::process::geteuid().is_root() => Some("/var/lib/kctl-local".into()),
-        None => Some(own()?.join("kctl")),
+        None => Some(state_home()?.join("kctl")),
         given => given,
     }
 }
 
-fn failed(path: &Path, why: impl std::fmt::Display) -> Fault {
+fn directory_error(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(
         Code::STATE_DIR,
         format!("cannot use {}: {why}", path.display()),
@@ -90,18 +92,17 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     let Some(exposure) = find_exposure(root) else {
         return Ok(());
     };
-    let found = fs::symlink_metadata(root);
-    if let Some(other) = found
-        .as_ref()
-        .ok()
-        .map(|found| found.uid())
-        .filter(|user| *user != 0)
+    let metadata = fs::symlink_metadata(root);
+    if let Ok(metadata) = &metadata
+        && metadata.uid() != 0
     {
-        return Err(belongs_to(root, other));
+        return Err(other_owner_error(root, metadata.uid()));
     }
+
     let is_used = root.join("state").exists();
-    // Kong loads plugins from it already, and their removal must work.
-    if is_used && found.is_ok_and(|found| found.mode() & 0o022 == 0) {
+    // Only a parent is open to others. Just warn: Kong loads plugins from the directory already,
+    // and their removal must work.
+    if is_used && metadata.is_ok_and(|metadata| metadata.mode() & WRITABLE_BY_OTHERS == 0) {
         eprintln!(
             "▲ {exposure}, so others can replace {}; give that directory to root alone",
             root.display()
@@ -113,11 +114,12 @@ fn check_exposure(root: &Path) -> Result<(), Fault> {
     } else {
         "unset KCTL_LOCAL_DIR, or set it to a directory that only root can change"
     };
-    Err(failed(root, exposure).hint(hint))
+    Err(directory_error(root, exposure).hint(hint))
 }
 
-fn belongs_to(root: &Path, owner: u32) -> Fault {
-    failed(root, format_args!("it belongs to user {owner}")).hint("run the command as that user")
+fn other_owner_error(root: &Path, owner: u32) -> Fault {
+    directory_error(root, format_args!("it belongs to user {owner}"))
+        .hint("run the command as that user")
 }
 
 impl Directory {
@@ -126,12 +128,12 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`, `DIRECTORY_NOT_EMPTY`.
     pub fn open() -> Result<Self, Fault> {
-        let given = chosen()
+        let given = choose_root()
             .ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
         check_exposure(&given)?;
         let root = std::path::absolute(&given)
             .and_then(|root| make_directories(&root).and_then(|()| root.canonicalize()));
-        let directory = Self::lock(&root.map_err(|error| failed(&given, error))?)?;
+        let directory = Self::lock(&root.map_err(|error| directory_error(&given, error))?)?;
         directory
             .check()
             .inspect_err(|_| directory.remove_if_empty())?;
@@ -143,12 +145,12 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`.
     pub fn lock(root: &Path) -> Result<Self, Fault> {
-        let mut taken = LockFile::try_take(root);
-        if let Err(TryLockError::WouldBlock) = taken {
+        let mut attempt = LockFile::try_take(root);
+        if let Err(TryLockError::WouldBlock) = attempt {
             eprintln!("… waiting for another command that uses {}", root.display());
-            taken = LockFile::take(root, || true);
+            attempt = LockFile::take(root, || true);
         }
-        let lock = taken.map_err(|error| failed(root, io::Error::from(error)))?;
+        let lock = attempt.map_err(|error| directory_error(root, io::Error::from(error)))?;
         Ok(Self {
             root: root.to_owned(),
             _lock: lock,
@@ -169,10 +171,10 @@ impl Directory {
 
         // Its owner decides which code Kong runs, and could not use the files of another user.
         let owner = fs::metadata(root)
-            .map_err(|error| failed(root, error))?
+            .map_err(|error| directory_error(root, error))?
             .uid();
         if owner != rustix::process::geteuid().as_raw() {
-            return Err(belongs_to(root, owner));
+            return Err(other_owner_error(root, owner));
         }
         if !self.config().exists() && (self.lua().exists() || self.state().exists()) {
             let message = format!(
@@ -239,21 +241,21 @@ impl Directory {
                 .mode(0o700)
                 .create(self.state())
         };
-        prepare().map_err(|error| failed(&self.root, error))
+        prepare().map_err(|error| directory_error(&self.root, error))
     }
 
     /// # Errors
     /// `STATE_DIR`.
-    pub fn log(&self) -> Result<File, Fault> {
+    pub fn open_log(&self) -> Result<File, Fault> {
         let path = self.state().join("log");
-        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES) {
+        if fs::metadata(&path).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
             let _kept = fs::rename(&path, path.with_extension("old"));
         }
         File::options()
             .create(true)
             .append(true)
             .open(&path)
-            .map_err(|error| failed(&path, error))
+            .map_err(|error| directory_error(&path, error))
     }
 
     /// Gives the repeat of a killed command the request id of its first run. A second undo would take the first one back, and a
@@ -261,8 +263,8 @@ impl Directory {
     ///
     /// # Errors
     /// `STATE_DIR`.
-    pub fn begin(&self, command: &mut Command) -> Result<(), Fault> {
-        let (what, flow) = match command {
+    pub fn begin_command(&self, command: &mut Command) -> Result<(), Fault> {
+        let (command_key, flow) = match command {
             Command::Plugin(PluginCommand::Undo(args)) => (
                 format!("undo {} {:?} {:?}", args.name, args.to, args.rollout),
                 &mut args.flow,
@@ -286,23 +288,25 @@ impl Directory {
             return Ok(());
         }
 
-        let path = self.unfinished();
-        let what = format!("{what} {:?}\n", flow.reason);
-        let earlier = fs::read_to_string(&path)
+        // The file has a line that identifies the command, followed by its request id.
+        let path = self.unfinished_file();
+        let command_key = format!("{command_key} {:?}\n", flow.reason);
+        let earlier_id = fs::read_to_string(&path)
             .ok()
-            .and_then(|text| Some(text.strip_prefix(&what)?.to_owned()));
+            .and_then(|text| Some(text.strip_prefix(&command_key)?.to_owned()));
         let id = flow
             .request_id
-            .insert(earlier.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
-        write_private(&path, format!("{what}{id}").as_bytes()).map_err(|error| failed(&path, error))
+            .insert(earlier_id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
+        write_private(&path, format!("{command_key}{id}").as_bytes())
+            .map_err(|error| directory_error(&path, error))
     }
 
-    /// The user has seen how things are now, so the next command is a new one.
-    pub fn end(&self) {
-        let _none = fs::remove_file(self.unfinished());
+    /// Forgets the request id. The user has seen the result, so the same command again is a new one.
+    pub fn end_command(&self) {
+        let _none = fs::remove_file(self.unfinished_file());
     }
 
-    fn unfinished(&self) -> PathBuf {
+    fn unfinished_file(&self) -> PathBuf {
         self.state().join("unfinished")
     }
 }

@@ -1,4 +1,6 @@
 //! Finds the Kong for `--local`, and checks that nothing else manages it.
+//!
+//! The paths that it finds are stored in local.toml, so that later commands need no `--conf`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,12 +34,12 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     } else {
         NEW_CONFIG.to_owned()
     };
-    let known = Config::parse(&text, &path)?.kong;
+    let stored = Config::parse(&text, &path)?.kong;
 
-    let kong = discover(&known, request).await?;
-    check_same(directory, &known, &kong)?;
+    let kong = discover(&stored, request).await?;
+    check_same_kong(directory, &stored, &kong)?;
     check_no_agent(directory, &kong)?;
-    let lock = DirectoryLock::on(&[&kong.prefix]).map_err(|_| has_agent(&kong))?;
+    let lock = DirectoryLock::on(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
     check_user(&kong)?;
 
     let mut document: DocumentMut = text
@@ -62,36 +64,38 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     ))
 }
 
-async fn discover(known: &KongSection, request: &Request) -> Outcome<Installation> {
+/// Finds Kong from the options and the stored paths; the options win.
+async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installation> {
     let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
     let conf = absolute(&request.conf)?;
     let prefix = absolute(&request.prefix)?;
-    let is_known = conf
-        .as_ref()
-        .zip(known.conf.as_ref())
-        .is_none_or(|(conf, known)| process::is_same(conf, known));
-    let told = KongSection {
+    // The stored prefix belongs to the stored kong.conf.
+    let stored_prefix = match (&conf, &stored.conf) {
+        (Some(conf), Some(stored_conf)) if !process::is_same(conf, stored_conf) => None,
+        _ => stored.prefix.clone(),
+    };
+    let hints = KongSection {
         prefix: prefix
             .map(|prefix| prefix.components().collect())
-            .or(known.prefix.clone().filter(|_| is_known)),
-        conf: conf.or(known.conf.clone()),
+            .or(stored_prefix),
+        conf: conf.or(stored.conf.clone()),
         // An upgrade of Kong may have moved it.
         bin: None,
-        ..known.clone()
+        ..stored.clone()
     };
 
-    let found = match discovery::kong(&told).await {
-        // `sudo` has a PATH of its own.
-        Err(fault) if fault.code == Code::KONG_NOT_FOUND && known.bin.is_some() => {
+    let result = match discovery::kong(&hints).await {
+        // Fall back on the stored executable, because `sudo` has a PATH of its own.
+        Err(fault) if fault.code == Code::KONG_NOT_FOUND && stored.bin.is_some() => {
             discovery::kong(&KongSection {
-                bin: known.bin.clone(),
-                ..told
+                bin: stored.bin.clone(),
+                ..hints
             })
             .await
         }
-        found => found,
+        result => result,
     };
-    found.map_err(|fault| match fault.code {
+    result.map_err(|fault| match fault.code {
         Code::KONG_NOT_FOUND => fault
             .hint("install Kong first, or add the directory of its executable to PATH")
             .into(),
@@ -102,13 +106,14 @@ async fn discover(known: &KongSection, request: &Request) -> Outcome<Installatio
     })
 }
 
-/// A directory without plugins may change to another Kong, so a wrong `--conf` does no harm.
-fn check_same(
+/// Fails if the directory has the plugins of another Kong. Without plugins it may change to
+/// another, so that a wrong `--conf` does no harm.
+fn check_same_kong(
     directory: &Directory,
-    known: &KongSection,
+    stored: &KongSection,
     kong: &Installation,
 ) -> Result<(), Fault> {
-    let Some(conf) = known
+    let Some(conf) = stored
         .conf
         .as_ref()
         .filter(|conf| !process::is_same(conf, &kong.conf))
@@ -131,30 +136,28 @@ fn check_same(
         .hint("for another Kong, set KCTL_LOCAL_DIR to another directory"))
 }
 
-/// Finds an agent that does not run now, and plugins from another directory of `--local`.
+/// Fails if this Kong has an agent, even a stopped one, or plugins from another `--local` directory.
 fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
-    let agent = Config::load(Path::new(AGENT_CONFIG));
-    if agent.as_ref().is_ok_and(|agent| {
-        agent
-            .kong()
-            .is_ok_and(|its| process::is_same(&its.prefix, &kong.prefix))
-    }) {
-        return Err(has_agent(kong));
+    if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
+        && let Ok(agent_kong) = agent.kong()
+        && process::is_same(&agent_kong.prefix, &kong.prefix)
+    {
+        return Err(agent_error(kong));
     }
 
     // A machine that has left its cluster keeps the plugins in the agent's usual directory.
-    let left_behind = Config::parse("", Path::new(""))?.lua_dir;
-    let is_free = |dir: &PathBuf| {
-        *dir == directory.lua() || (*dir == left_behind && !Path::new(AGENT_CONFIG).exists())
+    let default_lua_dir = Config::parse("", Path::new(""))?.lua_dir;
+    let is_allowed = |dir: &PathBuf| {
+        *dir == directory.lua() || (*dir == default_lua_dir && !Path::new(AGENT_CONFIG).exists())
     };
-    let Some(other) = directory::lua_dirs_in(&kong.conf)
+    let Some(other) = directory::find_lua_dirs(&kong.conf)
         .into_iter()
-        .find(|dir| !is_free(dir))
+        .find(|dir| !is_allowed(dir))
     else {
         return Ok(());
     };
-    let Some(root) = directory::around(&other) else {
-        return Err(has_agent(kong));
+    let Some(root) = directory::find_root_of(&other) else {
+        return Err(agent_error(kong));
     };
 
     let message = format!(
@@ -168,7 +171,7 @@ fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Faul
     )))
 }
 
-fn has_agent(kong: &Installation) -> Fault {
+fn agent_error(kong: &Installation) -> Fault {
     let message = format!(
         "the Kong in {} has an agent, so a cluster manages it",
         kong.prefix.display()
@@ -178,9 +181,9 @@ fn has_agent(kong: &Installation) -> Fault {
 }
 
 fn check_user(kong: &Installation) -> Result<(), Fault> {
-    let me = rustix::process::geteuid();
+    let own_user = rustix::process::geteuid();
     match ProcessTree::of(&kong.prefix).map(|tree| tree.rights.user) {
-        Some(user) if user != me.as_raw() && !me.is_root() => {
+        Some(user) if user != own_user.as_raw() && !own_user.is_root() => {
             let message = format!("the Kong in {} runs as user {user}", kong.prefix.display());
             Err(Fault::new(Code::WRONG_USER, message)
                 .hint("run the command as that user, or with sudo"))

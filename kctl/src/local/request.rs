@@ -1,4 +1,4 @@
-//! Knows which commands take `--local`, and what each needs of the daemons.
+//! Checks that a command line is valid with `--local`, and finds what it needs of the daemons.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
 
 /// Options that make no sense with `--local`: their ids, and how users type them.
-const FOR_CLUSTERS: [(&str, &str); 6] = [
+const CLUSTER_OPTIONS: [(&str, &str); 6] = [
     ("all_nodes", "--all-nodes"),
     ("nodes", "--node"),
     ("group", "--group"),
@@ -28,56 +28,58 @@ pub struct Request {
     pub changes_plugins: bool,
     /// The change is checked on traffic.
     pub is_watched: bool,
-    /// It may end harm, so it waits as little as possible.
+    /// An undo may end harm to clients, so it waits as little as possible.
     pub is_undo: bool,
 }
 
 impl Request {
-    /// `None` without `--local`, and for commands that have these options for themselves.
+    /// `None` if the command needs no embedded daemons.
     pub fn of(cli: &Cli, matches: &ArgMatches) -> Outcome<Option<Self>> {
-        let (noun, above) = matches.subcommand().unwrap_or(("", matches));
-        let (verb, args) = above.subcommand().unwrap_or(("", above));
+        let (noun, noun_matches) = matches.subcommand().unwrap_or(("", matches));
+        let (verb, args) = noun_matches.subcommand().unwrap_or(("", noun_matches));
         let is_given = |id: &str| {
             args.ids().any(|known| known == id)
                 && args.value_source(id) == Some(ValueSource::CommandLine)
         };
-        let usage = |message: String, hint: &str| {
-            Err(CliError::usage(Code::TARGET_REQUIRED, message, hint))
+        let usage_error = |message: String, hint: &str| {
+            Err(CliError::usage_error(Code::TARGET_REQUIRED, message, hint))
         };
 
         let conf = cli.global.conf.clone();
         let prefix = cli.global.prefix.clone();
-        let has_own_options = matches!((noun, verb), ("doctor" | "conf", _) | ("node", "init"));
-        let effect = match (cli.global.local, Effect::of(noun, verb)) {
-            (false, _) if has_own_options || (conf.is_none() && prefix.is_none()) => {
+        if !cli.global.local {
+            // These commands have `--conf` or `--prefix` as options of their own.
+            let has_own_options = matches!((noun, verb), ("doctor" | "conf", _) | ("node", "init"));
+            if has_own_options || (conf.is_none() && prefix.is_none()) {
                 return Ok(None);
             }
-            (false, _) => {
-                return usage(
-                    "--conf and --prefix need --local".into(),
-                    "add --local, or leave them out",
-                );
-            }
-            (true, _) if noun == "doctor" => return Ok(None),
-            (true, None) => {
-                return usage(
-                    format!(
-                        "kctl {} does not take --local",
-                        [noun, verb].join(" ").trim()
-                    ),
-                    "leave --local out",
-                );
-            }
-            (true, Some(_)) if is_given("dry_run") => Effect::Reads,
-            (true, Some(effect)) => effect,
+            return usage_error(
+                "--conf and --prefix need --local".into(),
+                "add --local, or leave them out",
+            );
+        }
+        // `kctl doctor --local` examines Kong directly.
+        if noun == "doctor" {
+            return Ok(None);
+        }
+        let Some(usual_effect) = Effect::of(noun, verb) else {
+            let command = [noun, verb].join(" ");
+            let message = format!("kctl {} does not take --local", command.trim());
+            return usage_error(message, "leave --local out");
         };
+        let effect = if is_given("dry_run") {
+            Effect::Reads
+        } else {
+            usual_effect
+        };
+
         // These commands name their node or group with an argument of the same id.
         let is_operand = |id: &str| matches!((noun, id), ("node", "nodes") | ("group", "group"));
-        if let Some((_, option)) = FOR_CLUSTERS
+        if let Some((_, option)) = CLUSTER_OPTIONS
             .into_iter()
             .find(|(id, _)| is_given(id) && !is_operand(id))
         {
-            return usage(
+            return usage_error(
                 format!("{option} is for a cluster, and --local uses none"),
                 "leave one of them out",
             );
@@ -88,7 +90,7 @@ impl Request {
             && noun != "node"
             && !is_undo
             && !is_given("no_traffic_check");
-        let changes_plugins = noun == "plugin" && Effect::of(noun, verb) == Some(Effect::Changes);
+        let changes_plugins = noun == "plugin" && usual_effect == Effect::Changes;
         Ok(Some(Self {
             conf,
             prefix,

@@ -1,4 +1,8 @@
-//! Waits until the daemons have no work, because no process goes on with it after the command.
+//! Waits until the embedded daemons of `--local` are idle.
+//!
+//! They end with the command, so no process would continue their work. Before a command, kctl
+//! finishes what a killed one has left; afterwards it waits for the command's own work. Work that is
+//! blocked by an obstacle is left to a later command.
 
 use std::time::Duration;
 
@@ -15,25 +19,25 @@ use super::request::Request;
 use crate::client::{Client, OperationApi};
 use crate::command_effect::Effect;
 use crate::output::warn;
-use crate::progress;
+use crate::progress::{self, verdict};
 
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as a Kong that is unready
 /// after a reload.
-const PATIENCE: Duration = Duration::from_secs(3);
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
 /// How long a command waits for the comparison of configurations. Another tool may keep undoing its repairs.
-const COMPARISON: Duration = Duration::from_secs(60);
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an undo waits for the removals of earlier commands.
-const BEFORE_UNDO: Duration = Duration::from_secs(3);
+const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server. Those without long requests end sooner.
-const OLD_SERVERS: Duration = Duration::from_secs(5);
+const OLD_SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
-const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
+const MIGRATIONS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
-pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
+pub async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
     let view = client.status().await?;
     let unfinished: Vec<_> = view
         .operations
@@ -63,12 +67,14 @@ pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Faul
             .iter()
             .all(|operation| operation.kind == OperationKind::Remove);
     if request.is_undo && only_removals {
-        let _unfinished = tokio::time::timeout(BEFORE_UNDO, own_work(client, request.effect)).await;
+        let _unfinished =
+            tokio::time::timeout(TIMEOUT_BEFORE_UNDO, wait_until_idle(client, request.effect))
+                .await;
     } else {
-        own_work(client, request.effect).await?;
+        wait_until_idle(client, request.effect).await?;
     }
     for operation in unfinished {
-        let now = client
+        let latest = client
             .unary(
                 OperationApi::get,
                 GetOperationRequest {
@@ -76,13 +82,13 @@ pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Faul
                 },
             )
             .await?;
-        let what = format!("{} {}", now.kind, now.plugins.join(" "));
-        if !progress::is_done(&now) {
+        let what = format!("{} {}", latest.kind, latest.plugins.join(" "));
+        if !progress::is_done(&latest) {
             eprintln!(
                 "▲ {what} still waits: kctl operation status --local {}",
-                now.id
+                latest.id
             );
-        } else if progress::verdict(client, &now).is_ok() {
+        } else if verdict::ensure_succeeded(client, &latest).is_ok() {
             eprintln!("✔ finished   {what}");
         }
     }
@@ -90,34 +96,35 @@ pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Faul
 }
 
 /// Waits while operations advance or the agent acts.
-pub async fn own_work(client: &Client, effect: Effect) -> Result<(), Fault> {
-    let begun = Instant::now();
-    let mut worked = begun;
+pub async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Fault> {
+    let start = Instant::now();
+    let mut last_activity = start;
     loop {
         let view = client.status().await?;
         let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
+        let is_comparing = view.groups.iter().any(|group| group.configs_comparing)
+            && start.elapsed() < COMPARISON_TIMEOUT;
+        let has_work_left = is_unfinished(&view) || will_repair;
 
-        let is_comparing =
-            view.groups.iter().any(|group| group.configs_comparing) && begun.elapsed() < COMPARISON;
         if is_working(&view) || is_comparing {
-            worked = Instant::now();
-        } else if !(is_unfinished(&view) || will_repair) || worked.elapsed() > PATIENCE {
+            last_activity = Instant::now();
+        } else if !has_work_left || last_activity.elapsed() > OBSTACLE_TIMEOUT {
             return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for the second part of migrations, which the member requests once no old worker is left.
-pub async fn migrations(gateway: &Kong) {
+pub async fn wait_for_migrations(gateway: &Kong) {
     if gateway.has_migrations_to_finish() {
         eprintln!("… finishing  the migrations");
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     while gateway.is_changing()
-        || (gateway.has_migrations_to_finish() && begun.elapsed() < MIGRATIONS_BEGIN)
+        || (gateway.has_migrations_to_finish() && start.elapsed() < MIGRATIONS_START_TIMEOUT)
     {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     warn(
         gateway
@@ -127,19 +134,21 @@ pub async fn migrations(gateway: &Kong) {
 }
 
 /// Waits until the agent has ended the plugin servers of old workers, which it does after the last of them.
-pub async fn old_servers(gateway: &Kong, effect: Effect) {
-    let begun = Instant::now();
+pub async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
+    let start = Instant::now();
     let limit = if effect == Effect::Changes {
-        OLD_SERVERS
+        OLD_SERVERS_TIMEOUT
     } else {
         Duration::ZERO
     };
-    while !gateway.old_servers().is_empty() && begun.elapsed() < limit {
-        tokio::time::sleep(POLL).await;
+    while !gateway.old_servers().is_empty() && start.elapsed() < limit {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let runs_on =
-        "old workers still use a former plugin server; to end it after them: kctl status --local";
-    warn((!gateway.old_servers().is_empty()).then(|| runs_on.to_owned()));
+    if !gateway.old_servers().is_empty() {
+        warn([
+            "old workers still use a former plugin server; to end it after them: kctl status --local",
+        ]);
+    }
 }
 
 /// Whether an operation or a change of configurations has not ended, and is not paused.
@@ -155,32 +164,31 @@ pub fn is_unfinished(view: &StatusView) -> bool {
 
 /// Whether something is in progress that ends by itself.
 pub fn is_working(view: &StatusView) -> bool {
-    let mut running = view
+    let operation_advances = view
         .operations
         .iter()
-        .filter(|operation| operation.phase != Phase::Paused);
-    let mut states = view
+        .filter(|operation| operation.phase != Phase::Paused)
+        .any(|operation| operation.waiting_on.iter().all(ends_by_itself));
+    let configs_advance = view
+        .groups
+        .iter()
+        .filter_map(|group| group.configs_waiting.as_ref())
+        .any(ends_by_itself);
+    let is_agent_busy = view
         .nodes
         .iter()
         .flat_map(|node| &node.plugins)
-        .filter(|plugin| plugin.code.is_empty());
-    running.any(|operation| operation.waiting_on.iter().all(passes))
-        || view
-            .groups
-            .iter()
-            .filter_map(|group| group.configs_waiting.as_ref())
-            .any(passes)
-        || states.any(|plugin| {
-            mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack
-        })
+        .filter(|plugin| plugin.code.is_empty())
+        .any(|plugin| mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack);
+    operation_advances || configs_advance || is_agent_busy
 }
 
-fn passes(wait: &WaitingOn) -> bool {
-    let lasts = |since: prost_types::Timestamp| {
+fn ends_by_itself(wait: &WaitingOn) -> bool {
+    let is_overdue = |since: prost_types::Timestamp| {
         jiff::Timestamp::now().as_second() - since.seconds > OLD_WORKERS_SECONDS
     };
     match Code::parse(&wait.reason) {
-        Code::OLD_WORKERS => !wait.since.is_some_and(lasts),
+        Code::OLD_WORKERS => !wait.since.is_some_and(is_overdue),
         reason => progress::is_ordinary(&reason),
     }
 }

@@ -1,4 +1,4 @@
-//! Shows the values that a change of release has taken out of effect.
+//! Warns after an upgrade about configured values for which the new release's schema has no field.
 
 use kctl_shared::operation::OperationKind;
 use kctl_shared::plural;
@@ -29,16 +29,15 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     }
 }
 
-fn describe(
-    DroppedValuesView {
+fn describe(dropped: &DroppedValuesView) -> String {
+    let DroppedValuesView {
         plugin,
         version,
-        first,
+        first: examples,
         count,
         ..
-    }: &DroppedValuesView,
-) -> String {
-    let mut text = if first.is_empty() {
+    } = dropped;
+    let mut text = if examples.is_empty() {
         format!(
             "▲ {plugin} {version} has fewer fields, and Kong did not list their values in time.\n"
         )
@@ -48,8 +47,9 @@ fn describe(
             plural::count(*count, "value")
         )
     };
-    text.extend(first.iter().map(|value| format!("    {value}\n")));
-    if let more @ 1.. = count.saturating_sub(first.len() as u64) {
+    text.extend(examples.iter().map(|value| format!("    {value}\n")));
+    let more = count.saturating_sub(examples.len() as u64);
+    if more > 0 {
         text += &format!("    and {more} more\n");
     }
     text + "  Dropped values are kept, and return with a release that has their fields.\n"

@@ -1,4 +1,6 @@
-//! The progress of an operation for a log: one line for each step that ends, and one for each wait that needs an explanation.
+//! Turns the progress of an operation into plain lines, for output that is not a terminal.
+//!
+//! Each step gets a line when it ends. [`super::describe_waits`] decides which reasons to wait get one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,68 +10,82 @@ use kctl_shared::operation::{Phase, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
-use super::{Waits, done, evidence, title, waiting_line};
+use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table, title};
 
 #[derive(Debug)]
 pub(super) struct Lines {
-    /// Positions of the steps that have their line.
-    ended: BTreeSet<usize>,
-    waits: Waits,
+    /// The indexes of the steps whose end was printed.
+    printed_steps: BTreeSet<usize>,
+    waits: WaitThrottle,
 }
 
 impl Lines {
     pub fn new(timeout: Option<Duration>) -> Self {
         Self {
-            ended: BTreeSet::new(),
-            waits: Waits::new(timeout),
+            printed_steps: BTreeSet::new(),
+            waits: WaitThrottle::new(timeout),
         }
     }
 
     /// The lines that are due since the last call.
-    pub fn next(&mut self, view: &OperationView) -> Vec<String> {
+    pub fn take_new_lines(&mut self, view: &OperationView) -> Vec<String> {
         let mut lines = Vec::new();
         for (index, step) in view.steps.iter().enumerate() {
-            if step.finished_at.is_some() && self.ended.insert(index) {
-                lines.push(format!("{:14} {}", title(step), result(step)));
-                self.waits.advanced();
+            if step.finished_at.is_some() && self.printed_steps.insert(index) {
+                lines.push(format!("{:14} {}", title(step), describe_result(step)));
+                self.waits.note_progress();
             }
         }
 
-        let place = self.ended.len().to_string();
-        let mut due = BTreeMap::<_, Vec<&WaitingOn>>::new();
+        // A reason may be printed again in each step. Nodes with the same reason share a line.
+        let stage = self.printed_steps.len().to_string();
+        let mut waits_by_reason = BTreeMap::<_, Vec<&WaitingOn>>::new();
         for wait in &view.waiting_on {
-            if self.waits.is_news(&place, wait) {
-                due.entry(&wait.reason).or_default().push(wait);
+            if self.waits.should_print_update(&stage, wait) {
+                waits_by_reason.entry(&wait.reason).or_default().push(wait);
             }
         }
-        for (first, others) in due.values().filter_map(|waits| waits.split_first()) {
+        for (first, others) in waits_by_reason
+            .values()
+            .filter_map(|waits| waits.split_first())
+        {
             lines.push(match others.len() {
-                0 => waiting_line(first),
+                0 => describe_wait(first),
                 more => format!(
                     "{} (and {})",
-                    waiting_line(first),
+                    describe_wait(first),
                     plural::count(more, "more node")
                 ),
             });
         }
 
-        // A person decides on a pause by what clients get.
+        // The user needs the traffic figures to decide whether a paused operation continues.
         let has_traffic = view
             .new_traffic
             .as_ref()
             .is_some_and(|traffic| traffic.requests > 0);
         if view.phase == Phase::Paused
             && has_traffic
-            && self.waits.is_due(&place, &Code::PAUSED, "its evidence")
+            && self
+                .waits
+                .should_print(&stage, &Code::PAUSED, "its evidence")
         {
-            lines.extend(evidence(view).lines().map(|line| format!("  {line}")));
+            lines.extend(
+                render_traffic_table(view)
+                    .lines()
+                    .map(|line| format!("  {line}")),
+            );
         }
         lines
     }
 }
 
-fn result(step: &StepView) -> String {
-    let nodes = format!("{}/{}", done(step), plural::count(step.nodes.len(), "node"));
+fn describe_result(step: &StepView) -> String {
+    let nodes = format!(
+        "{}/{}",
+        count_verified_nodes(step),
+        plural::count(step.nodes.len(), "node")
+    );
     match StepPhase::parse(&step.phase) {
         Some(StepPhase::Done) if step.summary.is_empty() => "done".to_owned(),
         Some(StepPhase::Done) => step.summary.clone(),
@@ -84,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    fn enabling(status: &str, waits: &[(Code, &str)]) -> OperationView {
+    fn enable_operation(status: &str, waits: &[(Code, &str)]) -> OperationView {
         let nodes = vec![NodeStepView {
             node: "a".into(),
             status: status.into(),
@@ -114,42 +130,52 @@ mod tests {
     fn a_step_gets_one_line_when_it_ends() {
         let mut lines = Lines::new(None);
         for status in ["linking", "reloading", "verified"] {
-            let view = enabling(
+            let view = enable_operation(
                 status,
                 &[(Code::IN_PROGRESS, "a"), (Code::WATCHING_TRAFFIC, "a")],
             );
-            assert_eq!(lines.next(&view), [""; 0]);
+            assert_eq!(lines.take_new_lines(&view), [""; 0]);
         }
 
-        let mut view = enabling("verified", &[]);
+        let mut view = enable_operation("verified", &[]);
         let step = &mut view.steps[0];
-        (step.phase, step.summary) = ("Done".into(), "1/1 node runs it".into());
+        step.phase = "Done".into();
+        step.summary = "1/1 node runs it".into();
         step.finished_at.get_or_insert_default();
-        assert_eq!(lines.next(&view), ["enable wave 1  1/1 node runs it"]);
-        assert_eq!(lines.next(&view), [""; 0]);
+        assert_eq!(
+            lines.take_new_lines(&view),
+            ["enable wave 1  1/1 node runs it"]
+        );
+        assert_eq!(lines.take_new_lines(&view), [""; 0]);
     }
 
     #[test]
-    fn an_obstacle_is_explained_at_once_and_once() {
+    fn an_obstacle_is_printed_immediately_and_not_repeated() {
         let mut lines = Lines::new(None);
         let waits = [(Code::NODE_HELD, "a"), (Code::NODE_HELD, "b")];
 
         assert_eq!(
-            lines.next(&enabling("held", &waits)),
+            lines.take_new_lines(&enable_operation("held", &waits)),
             ["waiting on a NODE_HELD it is held (and 1 more node)"]
         );
-        assert_eq!(lines.next(&enabling("still held", &waits)), [""; 0]);
+        assert_eq!(
+            lines.take_new_lines(&enable_operation("still held", &waits)),
+            [""; 0]
+        );
     }
 
     #[test]
-    fn ordinary_work_that_lasts_is_explained_once() {
+    fn a_long_ordinary_wait_is_printed_once() {
         let mut lines = Lines::new(Some(Duration::ZERO));
         let waits = [(Code::IN_PROGRESS, "a")];
 
         assert_eq!(
-            lines.next(&enabling("reloading", &waits)),
+            lines.take_new_lines(&enable_operation("reloading", &waits)),
             ["waiting on a IN_PROGRESS it is reloading"]
         );
-        assert_eq!(lines.next(&enabling("proving", &waits)), [""; 0]);
+        assert_eq!(
+            lines.take_new_lines(&enable_operation("proving", &waits)),
+            [""; 0]
+        );
     }
 }

@@ -1,4 +1,8 @@
-//! Decides which waits get a line, where output cannot be redrawn.
+//! Decides when a command prints why it waits, so that a log gets no repeated lines.
+//!
+//! An *ordinary* wait is part of every healthy change, and is printed only after a long silence.
+//! Any other wait is an *obstacle*, such as a held node, and is printed at once. Each is printed
+//! once per `stage`, a text by which the caller names how far its work is.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
@@ -9,27 +13,28 @@ use kctl_shared::proto::v1::WaitingOn;
 use tokio::time::Instant;
 
 /// How long a log stays silent before it says which ordinary work is in progress.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_SILENCE: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
-pub struct Waits {
-    patience: Duration,
-    last_line: Instant,
-    explained: BTreeSet<String>,
+pub struct WaitThrottle {
+    max_silence: Duration,
+    last_line_at: Instant,
+    /// A key for each wait that was printed.
+    printed: BTreeSet<String>,
 }
 
-impl Waits {
+impl WaitThrottle {
     /// `timeout` is how long the command waits; it explains the wait before it gives up.
     pub fn new(timeout: Option<Duration>) -> Self {
-        let patience = timeout.map_or(PATIENCE, |timeout| PATIENCE.min(timeout / 2));
+        let max_silence = timeout.map_or(MAX_SILENCE, |timeout| MAX_SILENCE.min(timeout / 2));
         Self {
-            patience,
-            last_line: Instant::now(),
-            explained: BTreeSet::new(),
+            max_silence,
+            last_line_at: Instant::now(),
+            printed: BTreeSet::new(),
         }
     }
 
-    /// For a command without bars: a person at a terminal sees every wait at once.
+    /// For a command without progress bars: on a terminal, it prints ordinary waits at once too.
     pub fn without_bars(timeout: Option<Duration>) -> Self {
         Self::new(if io::stderr().is_terminal() {
             Some(Duration::ZERO)
@@ -39,33 +44,32 @@ impl Waits {
     }
 
     /// Notes that the command has printed progress.
-    pub fn advanced(&mut self) {
-        self.last_line = Instant::now();
+    pub fn note_progress(&mut self) {
+        self.last_line_at = Instant::now();
     }
 
-    /// As [`Self::is_due`], and once more whenever a wait that was explained gets another cause.
-    pub fn is_news(&mut self, place: &str, wait: &WaitingOn) -> bool {
+    /// Like [`Self::should_print`], but also true when a printed wait gets another message.
+    pub fn should_print_update(&mut self, stage: &str, wait: &WaitingOn) -> bool {
         let reason = Code::parse(&wait.reason);
-        let was_explained = self.explained.contains(&format!("{place} {reason}"));
-        let is_due = self.is_due(place, &reason, &wait.node);
+        let was_printed = self.printed.contains(&format!("{stage} {reason}"));
+        let is_due = self.should_print(stage, &reason, &wait.node);
 
-        // A wait that only counts is the same wait.
+        // Ignore digits, so that a changing counter is no new reason to wait.
         let cause = wait.message.replace(|c: char| c.is_ascii_digit(), "");
-        let is_new = (is_due || was_explained)
-            && self.explained.insert(format!("{place} {reason}: {cause}"));
-        is_due || is_new && reason != Code::IN_PROGRESS
+        let has_new_cause =
+            (is_due || was_printed) && self.printed.insert(format!("{stage} {reason}: {cause}"));
+        is_due || (has_new_cause && reason != Code::IN_PROGRESS)
     }
 
-    /// Whether to explain a wait now; true once for each `place`. An obstacle is due at once and for each node, ordinary work only
-    /// if it lasts.
-    pub fn is_due(&mut self, place: &str, reason: &Code, node: &str) -> bool {
+    /// Whether to print a wait now; if so, it counts as printed. An obstacle is printed for each node.
+    pub fn should_print(&mut self, stage: &str, reason: &Code, node: &str) -> bool {
         if !is_ordinary(reason) {
-            return self.explained.insert(format!("{place} {reason} {node}"));
+            return self.printed.insert(format!("{stage} {reason} {node}"));
         }
-        let is_due = self.last_line.elapsed() >= self.patience
-            && self.explained.insert(format!("{place} {reason}"));
+        let is_due = self.last_line_at.elapsed() >= self.max_silence
+            && self.printed.insert(format!("{stage} {reason}"));
         if is_due {
-            self.advanced();
+            self.note_progress();
         }
         is_due
     }

@@ -1,4 +1,4 @@
-//! The address of a member on this machine.
+//! Parses or detects the address of a member on this machine, and chooses the IP to listen on.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::net::TcpStream;
 
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
@@ -18,15 +18,16 @@ pub enum Host {
     Name(String),
 }
 
-fn invalid(text: &str, why: &str) -> Fault {
+fn invalid_address(text: &str, why: &str) -> Fault {
     Fault::new(Code::ADDRESS_INVALID, format!("{text:?} {why}")).hint(
         "give --address an IP address or a host name of this machine, such as 10.0.0.1 or fd00::1",
     )
 }
 
 fn has_port(text: &str) -> bool {
-    let is_plain = |(host, port): (&str, &str)| is_host(host) && port.parse::<u16>().is_ok();
-    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_plain)
+    let is_host_and_port =
+        |(host, port): (&str, &str)| is_host(host) && port.parse::<u16>().is_ok();
+    text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_host_and_port)
 }
 
 impl Host {
@@ -39,9 +40,9 @@ impl Host {
 
         match ip.map(|ip| ip.to_canonical()) {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST => {
-                Err(invalid(text, "is not the address of one machine"))
+                Err(invalid_address(text, "is not the address of one machine"))
             }
-            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Err(invalid(
+            Ok(IpAddr::V6(ip)) if ip.is_unicast_link_local() => Err(invalid_address(
                 text,
                 "is a link-local address, which a URL cannot name",
             )),
@@ -49,21 +50,29 @@ impl Host {
             Err(_) if is_host(text) => {
                 Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase()))
             }
-            Err(_) if text.contains("://") => Err(invalid(text, "is a URL; give only its host")),
-            Err(_) if has_port(text) => Err(invalid(text, "has a port; give the port with --port")),
-            Err(_) => Err(invalid(text, "is neither an IP address nor a host name")),
+            Err(_) if text.contains("://") => {
+                Err(invalid_address(text, "is a URL; give only its host"))
+            }
+            Err(_) if has_port(text) => Err(invalid_address(
+                text,
+                "has a port; give the port with --port",
+            )),
+            Err(_) => Err(invalid_address(
+                text,
+                "is neither an IP address nor a host name",
+            )),
         }
     }
 
     /// The address from which this machine reaches the first of `members` that answers.
-    pub async fn towards(members: &[String]) -> Result<Self, Fault> {
+    pub async fn detect_from_route_to(members: &[String]) -> Result<Self, Fault> {
         for url in members {
             let connecting = TcpStream::connect((host_of(url)?, port_of(url).unwrap_or_default()));
-            if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT, connecting).await {
-                let own = stream
+            if let Ok(Ok(stream)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
+                let local_address = stream
                     .local_addr()
                     .map_err(|e| Fault::new(Code::IO, e.to_string()))?;
-                return Self::parse(&own.ip().to_string());
+                return Self::parse(&local_address.ip().to_string());
             }
         }
         Err(Fault::new(
@@ -91,17 +100,20 @@ impl Host {
     pub fn listen_address(&self) -> Result<IpAddr, Fault> {
         let text = self.to_string();
         let resolved = (text.as_str(), 0).to_socket_addrs();
-        let resolved = resolved.map_err(|e| invalid(&text, &format!("does not resolve: {e}")))?;
-        let own: Vec<SocketAddr> = resolved
+        let resolved =
+            resolved.map_err(|e| invalid_address(&text, &format!("does not resolve: {e}")))?;
+        let local_addresses: Vec<SocketAddr> = resolved
             .filter(|address| TcpListener::bind(address).is_ok())
             .collect();
 
         match self {
-            _ if own.is_empty() => Err(invalid(&text, "is not an address of this machine")),
+            _ if local_addresses.is_empty() => {
+                Err(invalid_address(&text, "is not an address of this machine"))
+            }
             Self::Ip(ip) => Ok(*ip),
             Self::Name(_) if self.is_loopback() => Ok(Ipv4Addr::LOCALHOST.into()),
             // Other machines may resolve the name differently: Debian maps the own host name to 127.0.1.1.
-            Self::Name(_) if own.iter().any(SocketAddr::is_ipv6) => {
+            Self::Name(_) if local_addresses.iter().any(SocketAddr::is_ipv6) => {
                 Ok(Ipv6Addr::UNSPECIFIED.into())
             }
             Self::Name(_) => Ok(Ipv4Addr::UNSPECIFIED.into()),
@@ -156,7 +168,7 @@ mod tests {
             ("a\"\nid = 2", "neither"),
         ] {
             let fault = Host::parse(text).unwrap_err();
-            assert!(fault.code == Code::ADDRESS_INVALID, "{text}: {fault}");
+            assert_eq!(fault.code, Code::ADDRESS_INVALID, "{text}: {fault}");
             assert!(fault.message.contains(why), "{text}: {fault}");
         }
     }

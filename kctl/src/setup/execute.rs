@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::files::USER;
-use super::machine::{self, not_written};
+use super::machine::{self, write_error};
 use super::plan::{Account, Plan, Readers, Step};
 use super::service::{self, Daemon};
 use crate::fail::Outcome;
@@ -21,14 +21,17 @@ pub trait Role {
     async fn join(&self) -> Result<(), Fault>;
 
     /// Returns once the cluster confirms that the daemon works. Fails only if waiting longer is pointless.
-    async fn ready(&self) -> Result<(), Fault>;
+    async fn wait_until_ready(&self) -> Result<(), Fault>;
 
+    /// Gives a node's agent the plugins of `--local`.
     fn take_over(&self) -> Result<(), Fault> {
         Ok(())
     }
 
+    /// Runs the boot gate of a node once.
     async fn prepare_kong(&self) {}
 
+    /// Logs the user in at the first member.
     async fn log_in(&self) -> Outcome {
         Ok(())
     }
@@ -36,7 +39,7 @@ pub trait Role {
 
 /// `timeout` limits each step that waits for the cluster.
 pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
-    let late = |what: &Step| {
+    let timeout_error = |what: &Step| {
         Fault::new(
             Code::UNREACHABLE,
             format!("could not {what} within {timeout:?}"),
@@ -49,18 +52,18 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
         match step {
             Step::Join => tokio::time::timeout(timeout, role.join())
                 .await
-                .map_err(|_| late(step))??,
+                .map_err(|_| timeout_error(step))??,
             Step::CreateUser => create_user()?,
             Step::OwnDataDir(path) => {
-                let owner = ids(Account::Own)?;
-                own_directory(path, owner).map_err(|e| not_written(path, &e))?;
+                let owner = look_up_ids(Account::Own)?;
+                give_directory_to(path, owner).map_err(|e| write_error(path, &e))?;
             }
             Step::CopyExecutable { from, to } => {
                 File::open(from)
                     .and_then(|file| write(to, file, 0o755, None))
-                    .map_err(|e| not_written(to, &e))?;
+                    .map_err(|e| write_error(to, &e))?;
             }
-            Step::Link(path) => symlink("kctl", path).map_err(|e| not_written(path, &e))?,
+            Step::Link(path) => symlink("kctl", path).map_err(|e| write_error(path, &e))?,
             Step::Write {
                 path,
                 text,
@@ -68,10 +71,10 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
             } => {
                 let (mode, group) = match readers {
                     Readers::Everyone => (0o644, None),
-                    Readers::Member(account) => (0o640, Some(ids(*account)?.1)),
+                    Readers::Member(account) => (0o640, Some(look_up_ids(*account)?.1)),
                     Readers::RootOnly => (0o600, None),
                 };
-                write(path, text.as_bytes(), mode, group).map_err(|e| not_written(path, &e))?;
+                write(path, text.as_bytes(), mode, group).map_err(|e| write_error(path, &e))?;
             }
             Step::TakeOver(_) => role.take_over()?,
             Step::PrepareKong => role.prepare_kong().await,
@@ -86,7 +89,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                 spawned = Some(service::spawn(
                     *service,
                     program,
-                    account.map(ids).transpose()?,
+                    account.map(look_up_ids).transpose()?,
                 )?);
             }
             Step::Await(service) => {
@@ -94,12 +97,12 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                     service: *service,
                     spawned: spawned.take(),
                 }
-                .watch(role.ready(), timeout)
+                .watch(role.wait_until_ready(), timeout)
                 .await?;
             }
             Step::LogIn => tokio::time::timeout(timeout, role.log_in())
                 .await
-                .map_err(|_| late(step))??,
+                .map_err(|_| timeout_error(step))??,
         }
 
         match (step, &spawned) {
@@ -117,10 +120,10 @@ fn systemctl(args: &[&str]) -> Result<(), Fault> {
 }
 
 /// The user id and group id of an account.
-fn ids(account: Account) -> Result<(u32, u32), Fault> {
+fn look_up_ids(account: Account) -> Result<(u32, u32), Fault> {
     match account {
         Account::Owner { uid, gid } => Ok((uid, gid)),
-        Account::Own => machine::own_user().ok_or_else(|| {
+        Account::Own => machine::find_system_user().ok_or_else(|| {
             Fault::new(Code::SETUP_FAILED, format!("there is no user {USER}"))
                 .hint("create it, then run this command again")
         }),
@@ -150,7 +153,7 @@ fn create_user() -> Result<(), Fault> {
 }
 
 /// Gives a data directory without a store to its user, with the certificate that may be in it.
-fn own_directory(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
+fn give_directory_to(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
     create_directory(path, 0o700)?;
     for entry in fs::read_dir(path)? {
         lchown(entry?.path(), Some(uid), Some(gid))?;

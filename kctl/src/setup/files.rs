@@ -85,7 +85,7 @@ pub fn drop_in_path(unit: &str) -> PathBuf {
     unit_path(&format!("{unit}.d")).join("kctl.conf")
 }
 
-/// `join`: the members to ask; none for the first member.
+/// The text of member.toml. `join` lists the members to ask; it is `None` for the first member.
 pub fn member_config(
     id: u64,
     host: &Host,
@@ -120,7 +120,7 @@ pub enum NodeKind<'a> {
     },
 }
 
-/// `lua_dir`: another than the default one.
+/// The text of agent.toml. `local_lua_dir` has the plugins of `--local` that the agent takes over.
 pub fn agent_config(
     kind: NodeKind<'_>,
     group: &GroupName,
@@ -133,31 +133,33 @@ pub fn agent_config(
             format!("ephemeral = true\njoin_token = {}\n", Value::from(token))
         }
     };
-    let paths = [
-        ("bin", Some(&kong.bin)),
-        ("conf", Some(&kong.conf)),
-        ("prefix", Some(&kong.prefix)),
-    ];
-    let paths = paths
-        .into_iter()
-        .chain([("nginx_conf", kong.nginx_conf.as_ref())]);
-    let line = |(key, path): (&str, Option<&PathBuf>)| {
-        Some(format!(
-            "{key} = {}\n",
-            Value::from(&*path?.to_string_lossy())
-        ))
-    };
 
-    let safe = local_lua_dir.and_then(|local| relocation::choose(local, &default_state_dir()));
-    let directories = [
-        ("lua_dir", safe.as_ref().or(local_lua_dir)),
-        ("former_lua_dir", safe.as_ref().and(local_lua_dir)),
-    ];
+    let mut directories = String::new();
+    if let Some(local) = local_lua_dir {
+        match relocation::choose(local, &default_state_dir()) {
+            // The directory is not safe for an agent that runs as root, so the plugins move.
+            Some(safe_dir) => {
+                directories += &path_setting("lua_dir", &safe_dir);
+                directories += &path_setting("former_lua_dir", local);
+            }
+            None => directories += &path_setting("lua_dir", local),
+        }
+    }
+
+    let mut kong_paths = path_setting("bin", &kong.bin);
+    kong_paths += &path_setting("conf", &kong.conf);
+    kong_paths += &path_setting("prefix", &kong.prefix);
+    if let Some(nginx_conf) = &kong.nginx_conf {
+        kong_paths += &path_setting("nginx_conf", nginx_conf);
+    }
 
     format!(
         "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\
          {identity}group = \"{group}\"\n{}\n[kong]\n{}",
-        directories.into_iter().filter_map(line).collect::<String>(),
-        paths.filter_map(line).collect::<String>()
+        directories, kong_paths
     )
+}
+
+fn path_setting(key: &str, path: &Path) -> String {
+    format!("{key} = {}\n", Value::from(&*path.to_string_lossy()))
 }

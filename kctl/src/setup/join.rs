@@ -13,43 +13,40 @@ use crate::query::who_am_i;
 pub struct JoinToken {
     pub token: Token,
     /// The command that creates another token of the kind that is needed.
-    create: &'static str,
+    create_command: &'static str,
 }
 
 impl JoinToken {
-    pub fn parse(text: &str, create: &'static str) -> Result<Self, Fault> {
-        let own = Self {
+    pub fn parse(text: &str, create_command: &'static str) -> Result<Self, Fault> {
+        let join_token = Self {
             token: text.parse()?,
-            create,
+            create_command,
         };
-        if own.token.members.is_empty() {
+        if join_token.token.members.is_empty() {
             let message =
                 "the token is that of a person or a script; it does not let a machine join";
-            return Err(own.explain(Fault::new(Code::TOKEN_WRONG_PURPOSE, message)));
+            return Err(join_token.replace_hint(Fault::new(Code::TOKEN_WRONG_PURPOSE, message)));
         }
-        Ok(own)
+        Ok(join_token)
     }
 
     /// Checks that a member answers, and that the token is neither unknown, revoked nor expired.
     pub async fn check(&self) -> Result<(), Fault> {
-        let endpoints = self.token.members.clone();
-        let token = Some(self.token.to_string());
-        match who_am_i(&Client::new(Context {
-            endpoints,
-            token,
+        let client = Client::new(Context {
+            endpoints: self.token.members.clone(),
+            token: Some(self.token.to_string()),
             ..Context::default()
-        })?)
-        .await
-        {
-            // A member gives this answer only for a valid join token.
-            Err(fault) if fault.code != Code::TOKEN_WRONG_PURPOSE => Err(self.explain(fault)),
+        })?;
+        match who_am_i(&client).await {
+            // A join token may not make this call. A member says so only if the token is valid.
+            Err(fault) if fault.code != Code::TOKEN_WRONG_PURPOSE => Err(self.replace_hint(fault)),
             _ => Ok(()),
         }
     }
 
     /// Whether the token is from the cluster that issued the machine's certificate.
-    pub async fn is_from_cluster_of(&self, own: &Material) -> Result<bool, Fault> {
-        let mut authorities = own
+    pub async fn is_from_cluster_of(&self, certificates: &Material) -> Result<bool, Fault> {
+        let mut authorities = certificates
             .trusted
             .split_inclusive("-----END CERTIFICATE-----")
             .map(fingerprint);
@@ -59,28 +56,26 @@ impl JoinToken {
 
         // The authority may have been replaced between the token and the certificate. Then the members still prove the
         // one that the machine trusts.
-        let endpoints = self.token.members.clone();
-        let ca = Some(own.trusted.clone());
         let client = Client::new(Context {
-            endpoints,
-            ca,
+            endpoints: self.token.members.clone(),
+            ca: Some(certificates.trusted.clone()),
             ..Context::default()
         })?;
         match client.unary(ClusterApi::version, VersionRequest {}).await {
             Ok(_) => Ok(true),
             Err(fault) if fault.code == Code::CERTIFICATE_FOREIGN => Ok(false),
-            Err(fault) => Err(self.explain(fault)),
+            Err(fault) => Err(self.replace_hint(fault)),
         }
     }
 
     /// Replaces hints that are meant for other commands.
-    pub fn explain(&self, fault: Fault) -> Fault {
+    pub fn replace_hint(&self, fault: Fault) -> Fault {
         match fault.code {
             Code::UNREACHABLE => fault
                 .hint("check the network and that the member runs, then run this command again"),
             _ if fault.code.is_about(Topic::Token) => fault.hint(format!(
                 "where you are logged in, get a new line: {}",
-                self.create
+                self.create_command
             )),
             _ => fault,
         }

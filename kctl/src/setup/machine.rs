@@ -1,4 +1,4 @@
-//! Reads the facts of this machine that both roles need, and runs its system commands.
+//! Reads the facts of this machine that both members and nodes need, and runs system commands.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ const SYSTEM_PATH: &str = "/usr/sbin:/sbin:/usr/bin:/bin";
 const PLACEHOLDER: &str = "kctl: placeholder";
 
 /// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is dropped.
-pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
+pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
     if !rustix::process::geteuid().is_root() {
         let fault = Fault::new(
             Code::ROOT_REQUIRED,
@@ -34,13 +34,13 @@ pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
     }
 
     let path = Path::new("/run/kctl-init.lock");
-    // Every user who can open the file can hold the lock.
+    // Only root may open the file, because every user who can open it can hold the lock.
     let lock = File::options()
         .append(true)
         .create(true)
         .mode(0o600)
         .open(path)
-        .map_err(|e| not_written(path, &e))?;
+        .map_err(|e| write_error(path, &e))?;
     if lock.try_lock().is_err() {
         eprintln!("… waiting for another kctl init on this machine");
         lock.lock()?;
@@ -50,7 +50,7 @@ pub fn claim(dry_run: bool) -> Outcome<Option<File>> {
 
 /// `kong_unit`: the unit that gets the boot gate, if any.
 pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
-    let (bin, executable) = executable()?;
+    let (bin, executable) = find_executable()?;
     let links = SERVICES
         .map(Service::program)
         .into_iter()
@@ -61,7 +61,11 @@ pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
         .into_iter()
         .chain(kong_unit)
         .map(files::drop_in_path);
-    let units = has_systemd().then(units).transpose()?;
+    let units = if has_systemd() {
+        Some(read_units()?)
+    } else {
+        None
+    };
 
     Ok(Machine {
         bin,
@@ -81,17 +85,18 @@ pub fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-fn executable() -> io::Result<(PathBuf, Executable)> {
-    let own = std::env::current_exe()?;
+/// Returns the directory for the daemons' executable, and whether this build of kctl is there.
+fn find_executable() -> io::Result<(PathBuf, Executable)> {
+    let running_kctl = std::env::current_exe()?;
     let places = [LOCAL_BIN, "/usr/bin"].map(PathBuf::from);
-    if let Some(bin) = places.iter().find(|bin| bin.join("kctl") == own) {
+    if let Some(bin) = places.iter().find(|bin| bin.join("kctl") == running_kctl) {
         return Ok((bin.clone(), Executable::Installed));
     }
 
     let Some(bin) = places.into_iter().find(|bin| bin.join("kctl").is_file()) else {
-        return Ok((LOCAL_BIN.into(), Executable::Missing(own)));
+        return Ok((LOCAL_BIN.into(), Executable::Missing(running_kctl)));
     };
-    let is_same = fs::read(bin.join("kctl"))? == fs::read(own)?;
+    let is_same = fs::read(bin.join("kctl"))? == fs::read(running_kctl)?;
     Ok((
         bin,
         if is_same {
@@ -102,10 +107,10 @@ fn executable() -> io::Result<(PathBuf, Executable)> {
     ))
 }
 
-fn units() -> Result<BTreeMap<Service, Unit>, Fault> {
+fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
     let mut units = BTreeMap::new();
     for service in SERVICES {
-        let show = |name| property(service.unit(), name);
+        let show = |name| read_unit_property(service.unit(), name);
         let is_loaded =
             show("LoadState")? != "not-found" && !show("Description")?.starts_with(PLACEHOLDER);
         if is_loaded || exists(&files::unit_path(service.unit())) {
@@ -121,7 +126,7 @@ fn units() -> Result<BTreeMap<Service, Unit>, Fault> {
     Ok(units)
 }
 
-pub fn property(unit: &str, name: &str) -> Result<String, Fault> {
+pub fn read_unit_property(unit: &str, name: &str) -> Result<String, Fault> {
     // Older versions of systemd have no --value.
     let line = run("systemctl", &["show", "--property", name, "--", unit])?;
     Ok(line
@@ -131,36 +136,40 @@ pub fn property(unit: &str, name: &str) -> Result<String, Fault> {
 }
 
 /// The user id and group id of the members' system user, if it exists.
-pub fn own_user() -> Option<(u32, u32)> {
+pub fn find_system_user() -> Option<(u32, u32)> {
     let id = |option| run("id", &[option, USER]).ok()?.parse().ok();
     Some((id("-u")?, id("-g")?))
 }
 
 /// Runs a system command, and returns what it printed.
 pub fn run(program: &str, args: &[&str]) -> Result<String, Fault> {
-    let failed = |why: &str| {
+    let command_error = |why: &str| {
         Fault::new(
             Code::SETUP_FAILED,
             format!("`{program} {}` failed: {why}", args.join(" ")),
         )
         .hint("fix the cause, then run this command again")
     };
-    let path = std::env::var("PATH")
-        .map_or_else(|_| SYSTEM_PATH.into(), |own| format!("{own}:{SYSTEM_PATH}"));
+    let path = std::env::var("PATH").map_or_else(
+        |_| SYSTEM_PATH.into(),
+        |user_path| format!("{user_path}:{SYSTEM_PATH}"),
+    );
 
-    let ran = Command::new(program)
+    let output = Command::new(program)
         .args(args)
         .env("PATH", path)
         .stdin(Stdio::null())
         .output();
-    let ran = ran.map_err(|e| failed(&e.to_string()))?;
-    if !ran.status.success() {
-        return Err(failed(String::from_utf8_lossy(&ran.stderr).trim()));
+    let output = output.map_err(|e| command_error(&e.to_string()))?;
+    if !output.status.success() {
+        return Err(command_error(
+            String::from_utf8_lossy(&output.stderr).trim(),
+        ));
     }
-    Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-pub fn not_written(path: &Path, error: &io::Error) -> Fault {
+pub fn write_error(path: &Path, error: &io::Error) -> Fault {
     Fault::new(
         Code::SETUP_FAILED,
         format!("cannot write {}: {error}", path.display()),

@@ -203,7 +203,7 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-pub fn member(machine: &Machine, facts: &MemberFacts) -> Plan {
+pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
     let mut plan = Plan::default();
     let account = facts.account;
 
@@ -247,7 +247,7 @@ pub fn member(machine: &Machine, facts: &MemberFacts) -> Plan {
     plan
 }
 
-pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
+pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     let mut plan = Plan::default();
 
     // This also stores the node's spec. Without one, the boot gate would keep Kong from starting while no member answers.
@@ -264,11 +264,15 @@ pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
     }
 
     plan.install(machine, &[Service::Agent, Service::Gate]);
-    let kong_unit = facts
-        .kong_unit
-        .as_deref()
-        .filter(|_| machine.units.is_some());
-    if let Some(kong) = kong_unit.filter(|_| !facts.has_gate) {
+    let has_systemd = machine.units.is_some();
+    let kong_unit = if has_systemd {
+        facts.kong_unit.as_deref()
+    } else {
+        None
+    };
+    if let Some(kong) = kong_unit
+        && !facts.has_gate
+    {
         plan.drop_in(machine, kong, GATE_DROP_IN);
     }
     // The agent's unit knows only the usual name.

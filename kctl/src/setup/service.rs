@@ -12,11 +12,11 @@ use kctl_shared::codes::{self, Code};
 use kctl_shared::fault::Fault;
 
 use super::files::Service;
-use super::machine::{self, not_written};
+use super::machine::{self, write_error};
 use crate::fail::{CliError, Outcome};
 
 /// The pause between two looks at a daemon.
-pub const POLL: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many lines of its log explain a daemon that does not work.
 const LAST_LINES: usize = 5;
 
@@ -29,7 +29,7 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
         .append(true)
         .mode(0o600)
         .open(&path);
-    let log = log.map_err(|e| not_written(&path, &e))?;
+    let log = log.map_err(|e| write_error(&path, &e))?;
 
     let mut command = Command::new(program);
     command
@@ -47,14 +47,14 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
         None => command.env_remove(JOIN_TOKEN).env_remove("KCTL_TOKEN"),
     };
 
-    let failed = |e| {
+    let spawn_error = |e| {
         Fault::new(
             Code::SETUP_FAILED,
             format!("cannot start {}: {e}", program.display()),
         )
         .hint("make it executable for every user, then run this command again")
     };
-    Ok(command.spawn().map_err(failed)?)
+    Ok(command.spawn().map_err(spawn_error)?)
 }
 
 #[derive(Debug)]
@@ -71,24 +71,24 @@ impl Daemon {
         ready: impl Future<Output = Result<(), Fault>>,
         timeout: Duration,
     ) -> Outcome {
-        let exited = async {
+        let exit = async {
             while !self.has_exited() {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         // The futures that lose only read, so they can be dropped at any point.
         let has_exited = tokio::select! {
             ready = ready => return Ok(ready?),
-            () = exited => true,
+            () = exit => true,
             () = tokio::time::sleep(timeout) => false,
         };
 
         let program = self.service.program();
         let log = self.log_command();
         // The journal may not have the last lines yet.
-        tokio::time::sleep(POLL).await;
-        let lines = self.last_lines();
-        if has_exited && let Some(fault) = final_error(program, &lines) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let lines = self.read_last_log_lines();
+        if has_exited && let Some(fault) = parse_final_error(program, &lines) {
             return Err(fault.into());
         }
 
@@ -106,8 +106,10 @@ impl Daemon {
     fn has_exited(&mut self) -> bool {
         match &mut self.spawned {
             Some(child) => !matches!(child.try_wait(), Ok(None)),
-            None if machine::has_systemd() => machine::property(self.service.unit(), "SubState")
-                .is_ok_and(|state| matches!(state.as_str(), "auto-restart" | "failed")),
+            None if machine::has_systemd() => {
+                machine::read_unit_property(self.service.unit(), "SubState")
+                    .is_ok_and(|state| matches!(state.as_str(), "auto-restart" | "failed"))
+            }
             None => false,
         }
     }
@@ -120,7 +122,7 @@ impl Daemon {
         }
     }
 
-    fn last_lines(&self) -> Vec<String> {
+    fn read_last_log_lines(&self) -> Vec<String> {
         let text = if machine::has_systemd() {
             let args = [
                 "--unit",
@@ -145,15 +147,15 @@ impl Daemon {
 }
 
 /// Reads the error with which a daemon ended: `PROGRAM: CODE: message`, and a line with the hint.
-fn final_error(program: &str, lines: &[String]) -> Option<Fault> {
-    let at = lines
+fn parse_final_error(program: &str, lines: &[String]) -> Option<Fault> {
+    let index = lines
         .iter()
         .rposition(|line| line.starts_with(&format!("{program}: ")))?;
-    let (code, message) = lines[at].split_once(": ")?.1.split_once(": ")?;
+    let (code, message) = lines[index].split_once(": ")?.1.split_once(": ")?;
     let code = codes::find(code)?.code.clone();
 
     let hint = lines
-        .get(at + 1)
+        .get(index + 1)
         .map(|line| line.trim())
         .filter(|line| !line.is_empty());
     let hint = format!(

@@ -23,7 +23,7 @@ pub async fn run(
     force: bool,
     timeout: Duration,
 ) -> Outcome {
-    let name = context::name(global)?;
+    let name = context::choose_name(global)?;
     let deadline = tokio::time::Instant::now() + timeout;
     let mut last_printed = Vec::new();
 

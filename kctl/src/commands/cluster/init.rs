@@ -34,9 +34,9 @@ use crate::setup::address::{Host, port_of};
 use crate::setup::execute::{self, Role, create_directory};
 use crate::setup::files::{self, Service};
 use crate::setup::join::JoinToken;
-use crate::setup::machine::{self, not_written};
+use crate::setup::machine::{self, write_error};
 use crate::setup::plan::{self, Account, MemberFacts};
-use crate::setup::service::POLL;
+use crate::setup::service::POLL_INTERVAL;
 use login::Invitations;
 
 const DEFAULT_PORT: u16 = 7101;
@@ -72,7 +72,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         .as_deref()
         .map(|text| JoinToken::parse(text, "kctl cluster token create"));
     let token = token.transpose()?;
-    let _lock = machine::claim(args.run.dry_run)?;
+    let _lock = machine::lock_as_root(args.run.dry_run)?;
 
     let (config, new_config) = if machine::exists(Path::new(MEMBER_CONFIG)) {
         let config = load_existing_config(host.as_ref(), args.port, token.is_some())?;
@@ -90,7 +90,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         token,
     };
     let facts = member.gather_facts(new_config).await?;
-    let plan = plan::member(&machine::survey(None)?, &facts);
+    let plan = plan::plan_member(&machine::survey(None)?, &facts);
 
     let id = member.config.id;
     let name = format!("member/{}", member.config.id);
@@ -102,7 +102,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         invitations: None,
     };
     if args.run.dry_run {
-        return setup::report(printer, &plan, report, &name, None);
+        return setup::print_report(printer, &plan, report, &name, None);
     }
 
     execute::run(&plan, &member, args.run.timeout).await?;
@@ -117,7 +117,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         result_text += &invitations.text();
         report.invitations = Some(invitations);
     }
-    setup::report(printer, &plan, report, &name, Some(result_text))
+    setup::print_report(printer, &plan, report, &name, Some(result_text))
 }
 
 fn conflict_error(message: String, hint: &str) -> Fault {
@@ -176,7 +176,7 @@ async fn generate_config(
     let members_to_join = token.map(|token| token.token.members.as_slice());
     let host = match host {
         Some(host) => host,
-        None => Host::towards(members_to_join.unwrap_or_default()).await?,
+        None => Host::detect_from_route_to(members_to_join.unwrap_or_default()).await?,
     };
     let listen = host.listen_address()?;
     let config_with_id = |id| {
@@ -219,7 +219,7 @@ impl Member<'_> {
 
     /// Calls this member with its own certificate, which needs no login.
     fn client(&self) -> Result<Client, Fault> {
-        Client::of_machine(vec![self.url.clone()], self.certificates()?)
+        Client::with_machine_certificate(vec![self.url.clone()], self.certificates()?)
     }
 
     /// Checks the token, and collects what the plan depends on.
@@ -241,11 +241,11 @@ impl Member<'_> {
             }
             Some(_) => {}
             // A context file that cannot be read would fail the login, at the very end.
-            None => drop(context::file()?),
+            None => drop(context::load_file()?),
         }
 
         // An existing store keeps its owner, even if that is not kctl's system user.
-        let user = machine::own_user();
+        let user = machine::find_system_user();
         let owner = config
             .data_dir
             .metadata()
@@ -296,7 +296,7 @@ impl Member<'_> {
         }
         // A member that starts has its ports before it answers.
         let unit = Service::Member.unit();
-        if machine::has_systemd() && machine::property(unit, "SubState")? == "running" {
+        if machine::has_systemd() && machine::read_unit_property(unit, "SubState")? == "running" {
             return Ok(true);
         }
         let response = self
@@ -333,16 +333,16 @@ impl Role for Member<'_> {
             String::new(),
         )
         .await;
-        let certificates = certificates.map_err(|fault| token.explain(fault))?;
+        let certificates = certificates.map_err(|fault| token.replace_hint(fault))?;
         names.check(&certificates)?;
 
         let data_dir = &self.config.data_dir;
-        create_directory(data_dir, 0o700).map_err(|e| not_written(data_dir, &e))?;
+        create_directory(data_dir, 0o700).map_err(|e| write_error(data_dir, &e))?;
         identity::store(&self.config, &certificates)
     }
 
     /// Waits until the member is a voter.
-    async fn ready(&self) -> Result<(), Fault> {
+    async fn wait_until_ready(&self) -> Result<(), Fault> {
         let is_own_voter = |m: &MemberView| m.id == self.config.id && m.role == MemberRole::Voter;
         loop {
             match self.cluster().await {
@@ -350,7 +350,7 @@ impl Role for Member<'_> {
                 Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
                     return Err(fault.hint(start_over_hint(&self.config)));
                 }
-                _ => tokio::time::sleep(POLL).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

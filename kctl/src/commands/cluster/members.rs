@@ -17,7 +17,7 @@ use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::progress::Waits;
+use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -117,7 +117,7 @@ async fn wait_for_change(
     }
 
     let deadline = Instant::now() + args.timeout;
-    let mut throttle = Waits::without_bars(Some(args.timeout));
+    let mut throttle = WaitThrottle::without_bars(Some(args.timeout));
     loop {
         let view = ctx.client.cluster().await?;
         let member = view.members.iter().find(|m| m.id == id);
@@ -125,7 +125,7 @@ async fn wait_for_change(
             break;
         }
 
-        if throttle.is_due(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
+        if throttle.should_print(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
             eprintln!("  member {id}: {}", goal.describe_progress(member));
         }
         if Instant::now() > deadline {

@@ -16,7 +16,7 @@ use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::progress::Waits;
+use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -109,7 +109,7 @@ async fn wait_for_newest_revision(
 ) -> Outcome<Vec<ConfigRevisionView>> {
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
     let mut last_message = String::new();
-    let mut throttle = Waits::without_bars(flow.timeout);
+    let mut throttle = WaitThrottle::without_bars(flow.timeout);
     loop {
         let revisions = fetch_history(ctx, group).await?.revisions;
         let newest = revisions.last().cloned().unwrap_or_default();
@@ -124,7 +124,9 @@ async fn wait_for_newest_revision(
                 ProgressStyle::Json if wait.message != last_message => {
                     eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
                 }
-                ProgressStyle::Auto | ProgressStyle::Plain if throttle.is_news("", wait) => {
+                ProgressStyle::Auto | ProgressStyle::Plain
+                    if throttle.should_print_update("", wait) =>
+                {
                     eprintln!("… {}", wait.message)
                 }
                 _ => {}

@@ -17,7 +17,7 @@ use crate::client::NodeApi;
 use crate::command_context::CommandContext;
 use crate::confirmation;
 use crate::fail::{CliError, Outcome};
-use crate::progress::Waits;
+use crate::progress::WaitThrottle;
 use crate::query::get_node;
 
 const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
@@ -80,7 +80,7 @@ pub async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
 /// Waits until the node is decommissioned, and prints what it waits for.
 async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let start = Instant::now();
-    let mut throttle = Waits::without_bars(args.timeout);
+    let mut throttle = WaitThrottle::without_bars(args.timeout);
     loop {
         let view = match get_node(ctx, &args.node).await {
             Ok(view) => view,
@@ -105,7 +105,7 @@ async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outco
         }
 
         if let Some(condition) = view.conditions.iter().find(|c| c.code == Code::LEAVING)
-            && throttle.is_due(&condition.message, &Code::IN_PROGRESS, "")
+            && throttle.should_print(&condition.message, &Code::IN_PROGRESS, "")
         {
             eprintln!("… {}: {}", args.node, condition.message);
         }

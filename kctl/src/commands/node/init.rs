@@ -35,7 +35,7 @@ use crate::setup::execute::{self, Role};
 use crate::setup::files::Service;
 use crate::setup::join::JoinToken;
 use crate::setup::plan::{self, AgentConfig, NodeFacts};
-use crate::setup::service::POLL;
+use crate::setup::service::POLL_INTERVAL;
 use crate::setup::{self, machine};
 use settings::{NodeOptions, NodeSettings};
 use takeover::LocalPlugins;
@@ -71,7 +71,7 @@ pub async fn run(
 ) -> Outcome {
     let options = NodeOptions::of(&args)?;
     let token = JoinToken::parse(&args.join_token, "kctl node token create")?;
-    let _lock = machine::claim(args.run.dry_run)?;
+    let _lock = machine::lock_as_root(args.run.dry_run)?;
 
     let secret = token.token.to_string();
     let NodeSettings { config, file, kong } = if machine::exists(Path::new(AGENT_CONFIG)) {
@@ -93,7 +93,7 @@ pub async fn run(
         local,
     };
     let facts = node.gather_facts(file, &kong).await?;
-    let mut plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
+    let mut plan = plan::plan_node(&machine::survey(kong.unit.as_deref())?, &facts);
 
     let Config {
         node: id,
@@ -113,7 +113,7 @@ pub async fn run(
         eprintln!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
     }
     if args.run.dry_run {
-        return setup::report(printer, &plan, report, &format!("node/{id}"), None);
+        return setup::print_report(printer, &plan, report, &format!("node/{id}"), None);
     }
 
     execute::run(&plan, &node, args.run.timeout).await?;
@@ -141,7 +141,7 @@ pub async fn run(
         "; Kong does not run yet, so start it"
     };
     let result_text = format!("✔ node {id} is live in group {group}{next}\n");
-    setup::report(
+    setup::print_report(
         printer,
         &plan,
         report,
@@ -202,7 +202,7 @@ impl Node {
         let requires = kong
             .unit
             .as_deref()
-            .map(|unit| machine::property(unit, "Requires"))
+            .map(|unit| machine::read_unit_property(unit, "Requires"))
             .transpose()?;
         let has_gate =
             requires.is_some_and(|units| units.split(' ').any(|unit| unit == Service::Gate.unit()));
@@ -249,19 +249,19 @@ impl Node {
             id: self.config.node.to_string(),
             with_modules: false,
         };
-        Client::of_machine(members, certificates)?
+        Client::with_machine_certificate(members, certificates)?
             .unary(NodeApi::get, request)
             .await
     }
 
-    fn explain(&self, fault: Fault) -> Fault {
+    fn replace_hint(&self, fault: Fault) -> Fault {
         let node = &self.config.node;
         match fault.code {
             Code::WRONG_GROUPING => fault.hint("give --group the group that the token was created for"),
             Code::NODE_ID_IN_USE | Code::CERTIFICATE_REVOKED if self.is_new => fault.hint(format!(
                 "choose another --name; or, if this machine replaces that node: kctl node approve {node}, then run this command again"
             )),
-            _ => self.token.explain(fault),
+            _ => self.token.replace_hint(fault),
         }
     }
 }
@@ -274,7 +274,7 @@ impl Role for Node {
         if Ledger::peek(state_dir)
             .is_ok_and(|state| state.spec.is_none() && state.node.as_ref().is_some_and(is_leftover))
         {
-            fs::remove_dir_all(state_dir).map_err(|e| machine::not_written(state_dir, &e))?;
+            fs::remove_dir_all(state_dir).map_err(|e| machine::write_error(state_dir, &e))?;
         }
 
         let had_state = machine::exists(state_dir);
@@ -283,7 +283,7 @@ impl Role for Node {
         if result.is_err() && !had_state && self.certificates()?.chain.is_empty() {
             let _kept = fs::remove_dir_all(state_dir);
         }
-        result.map_err(|fault| self.explain(fault))
+        result.map_err(|fault| self.replace_hint(fault))
     }
 
     fn take_over(&self) -> Result<(), Fault> {
@@ -327,7 +327,7 @@ impl Role for Node {
         }
     }
 
-    async fn ready(&self) -> Result<(), Fault> {
+    async fn wait_until_ready(&self) -> Result<(), Fault> {
         // The node also counts as live for a while after `join`, but only the daemon reports the
         // generation of its spec.
         let is_live = |view: &NodeView| {
@@ -354,7 +354,7 @@ impl Role for Node {
                         "the members run an older kctl; check the node with: kctl node list",
                     ));
                 }
-                _ => tokio::time::sleep(POLL).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

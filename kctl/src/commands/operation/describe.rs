@@ -11,7 +11,7 @@ use crate::output::{
     Printer, build_table, count_states, format_time, render_table, sort_naturally, symbol,
     with_symbol,
 };
-use crate::progress::evidence;
+use crate::progress::render_traffic_table;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
     let limit = printer.limit();
@@ -34,7 +34,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
         &["STEP", "WAVE", "PHASE", "NODES"],
         view.steps.iter().map(row),
     )));
-    out.push_str(&evidence(view));
+    out.push_str(&render_traffic_table(view));
 
     for excuse in sort_naturally(&view.excused, |excuse| &excuse.node)
         .into_iter()

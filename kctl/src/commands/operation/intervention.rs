@@ -10,7 +10,7 @@ use crate::client::OperationApi;
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::choose_request_id;
 use crate::fail::Outcome;
-use crate::progress;
+use crate::progress::{self, verdict};
 
 /// An intervention after which kctl follows the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,5 +129,5 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
     {
         return Ok(());
     }
-    progress::verdicts(&ctx.client, &views)
+    verdict::ensure_all_succeeded(&ctx.client, &views)
 }

@@ -16,7 +16,7 @@ use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::Outcome;
 use crate::output::{prefix_lines, warn};
-use crate::progress;
+use crate::progress::{self, verdict};
 
 /// Ends a command for `plugins`, which have the order of `accepted`: prints the plan of a dry run,
 /// the ids with `--detach`, or follows all operations to their end. Fails if one of them fails.
@@ -80,7 +80,7 @@ pub async fn finish(
             .map(|text| ctx.client.advice(text))
             .collect()
     })?;
-    progress::verdicts(&ctx.client, &operations)
+    verdict::ensure_all_succeeded(&ctx.client, &operations)
 }
 
 /// The output for `-o name`.

@@ -20,7 +20,7 @@ use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
 use crate::output::warn;
-use crate::progress;
+use crate::progress::{self, verdict};
 use crate::query::all_nodes;
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
@@ -165,11 +165,11 @@ pub async fn finish(
         });
     }
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
-        return progress::verdict(&ctx.client, &view);
+        return verdict::ensure_succeeded(&ctx.client, &view);
     }
     warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
     ctx.printer.one(&view, name, || text(Some(&view)))?;
-    progress::verdict(&ctx.client, &view)
+    verdict::ensure_succeeded(&ctx.client, &view)
 }
 
 /// Follows a rollback that the user wants. The command succeeds if everything is as before the operation.
@@ -197,7 +197,7 @@ pub async fn follow_rollback(
     if !ctx.printer.is_table() {
         ctx.printer.one(&view, name, String::new)?;
     }
-    progress::verdict(&ctx.client, &view)
+    verdict::ensure_succeeded(&ctx.client, &view)
 }
 
 /// Warns about the nodes that successful operations changed: checks that kctl could not run there,

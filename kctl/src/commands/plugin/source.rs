@@ -31,7 +31,7 @@ impl Host for Terminal {
     }
 
     fn config(&self) -> Result<Config, Fault> {
-        context::rocks()
+        context::load_rocks_config()
     }
 
     fn fetching(&self, url: &str) {

@@ -2,15 +2,14 @@
 
 use super::*;
 
-fn machine(units: &[(Service, &str)], is_enabled: bool) -> Machine {
+/// A machine with systemd and these enabled units, each with its `User=`.
+fn machine_with_units(units: &[(Service, &str)]) -> Machine {
     let unit = |(service, user): &(Service, &str)| {
-        (
-            *service,
-            Unit {
-                is_enabled,
-                user: (*user).into(),
-            },
-        )
+        let unit = Unit {
+            is_enabled: true,
+            user: (*user).into(),
+        };
+        (*service, unit)
     };
     Machine {
         bin: "/usr/bin".into(),
@@ -35,17 +34,14 @@ fn new_member() -> MemberFacts {
 }
 
 fn old_member(account: Account) -> MemberFacts {
-    let facts = MemberFacts {
+    MemberFacts {
         new_config: None,
         has_store: true,
         needs_certificate: false,
-        ..new_member()
-    };
-    MemberFacts {
         account,
         user_exists: account == Account::Own,
         is_running: true,
-        ..facts
+        ..new_member()
     }
 }
 
@@ -61,13 +57,13 @@ fn new_node(kong_unit: &str) -> NodeFacts {
     }
 }
 
-fn lines(plan: &Plan) -> Vec<String> {
+fn describe_steps(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(Step::to_string).collect()
 }
 
-fn written<'a>(plan: &'a Plan, end: &str) -> Option<&'a str> {
+fn text_written_to<'a>(plan: &'a Plan, path_suffix: &str) -> Option<&'a str> {
     plan.steps.iter().find_map(|step| match step {
-        Step::Write { path, text, .. } if path.ends_with(end) => Some(text.as_str()),
+        Step::Write { path, text, .. } if path.ends_with(path_suffix) => Some(text.as_str()),
         _ => None,
     })
 }
@@ -75,16 +71,16 @@ fn written<'a>(plan: &'a Plan, end: &str) -> Option<&'a str> {
 #[test]
 fn a_member_from_cargo_install_gets_all_that_a_package_has() {
     let executable = Executable::Missing("/downloads/kctl".into());
-    let bare = Machine {
+    let bare_machine = Machine {
         bin: "/usr/local/bin".into(),
         executable,
         links: [].into(),
-        ..machine(&[], false)
+        ..machine_with_units(&[])
     };
-    let plan = member(&bare, &new_member());
+    let plan = plan_member(&bare_machine, &new_member());
 
     assert_eq!(
-        lines(&plan),
+        describe_steps(&plan),
         [
             "join the cluster",
             "create the system user kctl",
@@ -100,7 +96,7 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
         ]
     );
     assert!(
-        written(&plan, "kctl-control-plane.service")
+        text_written_to(&plan, "kctl-control-plane.service")
             .unwrap()
             .contains("\nUser=kctl\n")
     );
@@ -109,7 +105,7 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
 
 #[test]
 fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
-    let root = old_member(Account::Owner { uid: 0, gid: 0 });
+    let root_member = old_member(Account::Owner { uid: 0, gid: 0 });
     for (units, facts, drop_in) in [
         (
             &[(Service::Member, "")][..],
@@ -117,33 +113,33 @@ fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
             Some("[Service]\nUser=kctl\n"),
         ),
         (&[(Service::Member, "kctl")], new_member(), None),
-        (&[(Service::Member, "")], root.clone(), None),
-        (&[], root.clone(), Some("[Service]\nUser=root\n")),
+        (&[(Service::Member, "")], root_member.clone(), None),
+        (&[], root_member.clone(), Some("[Service]\nUser=root\n")),
     ] {
         assert_eq!(
-            written(&member(&machine(units, true), &facts), "kctl.conf"),
+            text_written_to(
+                &plan_member(&machine_with_units(units), &facts),
+                "kctl.conf"
+            ),
             drop_in,
             "{units:?}"
         );
     }
-    assert_eq!(
-        lines(&member(&machine(&[(Service::Member, "")], true), &root)).len(),
-        1
-    );
+
+    // The old member keeps its unit, so its plan only waits.
+    let plan = plan_member(&machine_with_units(&[(Service::Member, "")]), &root_member);
+    assert_eq!(plan.steps.len(), 1);
 }
 
 #[test]
 fn a_machine_that_is_set_up_only_waits() {
-    let done = machine(
-        &[
-            (Service::Member, "kctl"),
-            (Service::Agent, ""),
-            (Service::Gate, ""),
-        ],
-        true,
-    );
+    let machine = machine_with_units(&[
+        (Service::Member, "kctl"),
+        (Service::Agent, ""),
+        (Service::Gate, ""),
+    ]);
     assert_eq!(
-        member(&done, &old_member(Account::Own)).steps,
+        plan_member(&machine, &old_member(Account::Own)).steps,
         [Step::Await(Service::Member)]
     );
 
@@ -153,15 +149,18 @@ fn a_machine_that_is_set_up_only_waits() {
         has_gate: true,
         ..new_node("kong.service")
     };
-    assert_eq!(node(&done, &facts).steps, [Step::Await(Service::Agent)]);
+    assert_eq!(
+        plan_node(&machine, &facts).steps,
+        [Step::Await(Service::Agent)]
+    );
 }
 
 #[test]
 fn a_node_has_its_spec_before_kong_requires_the_gate() {
-    let plan = node(&machine(&[], false), &new_node("kong.service"));
+    let plan = plan_node(&machine_with_units(&[]), &new_node("kong.service"));
 
     assert_eq!(
-        lines(&plan),
+        describe_steps(&plan),
         [
             "join the cluster",
             "write /etc/kctl/agent.toml",
@@ -175,7 +174,7 @@ fn a_node_has_its_spec_before_kong_requires_the_gate() {
         ]
     );
     assert!(
-        written(&plan, "kctl-node-sync.service")
+        text_written_to(&plan, "kctl-node-sync.service")
             .unwrap()
             .contains("=/usr/bin/kctl-node-agent sync")
     );
@@ -183,23 +182,24 @@ fn a_node_has_its_spec_before_kong_requires_the_gate() {
 
 #[test]
 fn the_agent_follows_a_kong_unit_of_another_name() {
-    let mut machine = machine(&[], false);
-    let plan = node(&machine, &new_node("edge.service"));
+    let mut machine = machine_with_units(&[]);
+    let plan = plan_node(&machine, &new_node("edge.service"));
     assert_eq!(
-        written(&plan, "edge.service.d/kctl.conf"),
+        text_written_to(&plan, "edge.service.d/kctl.conf"),
         Some(GATE_DROP_IN)
     );
     assert!(
-        written(&plan, "kctl-node-agent.service.d/kctl.conf")
+        text_written_to(&plan, "kctl-node-agent.service.d/kctl.conf")
             .unwrap()
             .contains("PartOf=edge.service")
     );
 
+    // A second run does not write the drop-ins again.
     machine.drop_ins = ["edge.service", Service::Agent.unit()]
         .map(files::drop_in_path)
         .into();
     assert_eq!(
-        written(&node(&machine, &new_node("edge.service")), "kctl.conf"),
+        text_written_to(&plan_node(&machine, &new_node("edge.service")), "kctl.conf"),
         None
     );
 }

@@ -19,7 +19,7 @@ use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
 use crate::query;
 use crate::setup::join_command;
-use crate::setup::service::POLL;
+use crate::setup::service::POLL_INTERVAL;
 
 const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 /// Enough for a cluster of five.
@@ -29,7 +29,7 @@ const NODE_TOKEN_USES: u32 = 100;
 /// Looks for a stored context whose token has administrator's rights at `url`, and returns its
 /// client. `certificates` are those of the member there.
 pub async fn find_admin_client(url: &str, certificates: &Material) -> Outcome<Option<Client>> {
-    let stored_contexts = context::file()?.contexts.into_values();
+    let stored_contexts = context::load_file()?.contexts.into_values();
     for stored_context in stored_contexts {
         if stored_context.token.is_none()
             || !stored_context
@@ -75,7 +75,7 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
                 outcome => return outcome,
             }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

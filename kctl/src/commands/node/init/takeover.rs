@@ -22,8 +22,8 @@ use crate::client::{Client, NodeApi};
 use crate::commands::node::adopt;
 use crate::fail::Outcome;
 use crate::local::directory::{self, Directory};
-use crate::progress;
-use crate::setup::machine::not_written;
+use crate::progress::{self, verdict};
+use crate::setup::machine::write_error;
 
 /// Time limit for the first answer. The user's context may be that of another cluster, which is gone.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ pub struct LocalPlugins {
 impl LocalPlugins {
     /// The directory of `--local` from which the Kong of `conf` loads plugins, whichever user made it.
     pub fn find(conf: &Path) -> Result<Option<Self>, Fault> {
-        let lua_dirs = directory::lua_dirs_in(conf);
-        let Some(root) = lua_dirs.iter().find_map(|dir| directory::around(dir)) else {
+        let lua_dirs = directory::find_lua_dirs(conf);
+        let Some(root) = lua_dirs.iter().find_map(|dir| directory::find_root_of(dir)) else {
             return Ok(None);
         };
         let directory = Directory::lock(root)?;
@@ -65,7 +65,7 @@ impl LocalPlugins {
         let from = self.directory.agent();
         let state = self.directory.state();
         AdapterStateFile::copy(&from, &agent.state_dir)
-            .map_err(|e| not_written(&agent.state_dir, &e))?;
+            .map_err(|e| write_error(&agent.state_dir, &e))?;
         ledger.update("ledger.managed", |record| {
             record.take_over(self.state.clone())
         });
@@ -79,7 +79,7 @@ impl LocalPlugins {
                     &place.beside(backup_name).pinned(),
                 )
             })
-            .map_err(|e| not_written(&state, &e))
+            .map_err(|e| write_error(&state, &e))
     }
 
     /// Lets the cluster manage those of the plugins that its group does not have.
@@ -118,7 +118,7 @@ impl LocalPlugins {
                 progress::is_done,
             )
             .await?;
-            progress::verdict(client, &final_view)?;
+            verdict::ensure_succeeded(client, &final_view)?;
         }
         Ok(())
     }

@@ -1,0 +1,104 @@
+//! Draws the progress of an operation on a terminal: one bar for each step that has begun.
+
+use std::collections::BTreeMap;
+
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
+use kctl_shared::codes::Code;
+use kctl_shared::operation::{NodeResult, StepPhase};
+use kctl_shared::operation_log::title;
+use kctl_shared::proto::v1::{OperationView, StepView};
+use kctl_shared::spec::StepWord;
+
+use super::{count_verified_nodes, render_traffic_table};
+
+/// Widest bar on a terminal.
+const BAR_WIDTH: u64 = 18;
+
+/// How many busy nodes are named beside a bar.
+const MAX_NODES_NAMED: usize = 4;
+
+pub struct Bars {
+    /// Shared by all operations of the command.
+    display: MultiProgress,
+    by_step: BTreeMap<usize, ProgressBar>,
+    /// A bar that has only text: the reasons to wait, and the traffic figures.
+    notes: Option<ProgressBar>,
+}
+
+impl Bars {
+    pub fn new(display: &MultiProgress) -> Self {
+        Self {
+            display: display.clone(),
+            by_step: BTreeMap::new(),
+            notes: None,
+        }
+    }
+
+    /// Every line begins with `label`.
+    pub fn update(&mut self, view: &OperationView, label: &str) {
+        for (index, step) in view.steps.iter().enumerate() {
+            if step.phase != StepPhase::Pending {
+                self.update_step(index, step, label);
+            }
+        }
+
+        let mut lines = describe_waits(view);
+        lines.extend(render_traffic_table(view).lines().map(str::to_owned));
+        let lines: Vec<_> = lines.iter().map(|line| format!("{label}{line}")).collect();
+        let notes = self
+            .notes
+            .get_or_insert_with(|| self.display.add(new_bar(1, "{msg}")));
+        notes.set_message(lines.join("\n"));
+    }
+
+    fn update_step(&mut self, index: usize, step: &StepView, label: &str) {
+        let bar = self.by_step.entry(index).or_insert_with(|| {
+            let bar = new_bar(BAR_WIDTH, "{prefix:12} {bar:18} {pos}/{len}  {msg}");
+            self.display
+                .add(bar.with_prefix(format!("{label}{}", title(step))))
+        });
+        bar.set_length(step.nodes.len().max(1) as u64);
+        bar.set_position(count_verified_nodes(step) as u64);
+        bar.set_message(describe_step(step));
+        if step.finished_at.is_some() && !bar.is_finished() {
+            // Unlike `finish`, this does not fill the bar of a step that failed.
+            bar.abandon();
+        }
+    }
+
+    pub fn finish(&self) {
+        self.by_step.values().for_each(ProgressBar::abandon);
+        if let Some(notes) = &self.notes {
+            notes.finish_and_clear();
+        }
+    }
+}
+
+fn new_bar(length: u64, template: &str) -> ProgressBar {
+    let style = BarStyle::with_template(template).unwrap_or_else(|_| BarStyle::default_bar());
+    ProgressBar::new(length).with_style(style)
+}
+
+fn describe_step(step: &StepView) -> String {
+    if !step.summary.is_empty() {
+        return step.summary.clone();
+    }
+    let busy = step
+        .nodes
+        .iter()
+        .filter(|n| n.status != NodeResult::Verified && n.status != StepWord::Pending);
+    let words: Vec<_> = busy
+        .take(MAX_NODES_NAMED)
+        .map(|n| format!("{} {}", n.node, n.status))
+        .collect();
+    words.join(", ")
+}
+
+/// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
+fn describe_waits(view: &OperationView) -> Vec<String> {
+    view.waiting_on
+        .iter()
+        .filter(|w| w.reason != Code::IN_PROGRESS)
+        .map(describe_wait)
+        .collect()
+}

@@ -1,0 +1,164 @@
+//! Decides whether an ended operation fails the command, and then explains on standard error what
+//! went wrong and in which state the nodes are.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
+use kctl_shared::evidence;
+use kctl_shared::operation::{NodeResult, Phase, StepKind};
+use kctl_shared::operation_log::title;
+use kctl_shared::proto::v1::{NodeStepView, OperationView};
+
+use super::has_stopped;
+use crate::client::Client;
+use crate::fail::{CliError, Outcome};
+
+/// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
+pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
+    let outcomes: Vec<Outcome> = views
+        .iter()
+        .map(|view| ensure_succeeded(client, view))
+        .collect();
+    if outcomes.iter().all(Result::is_ok) {
+        Ok(())
+    } else {
+        Err(CliError::OperationFailed)
+    }
+}
+
+/// Fails if the operation did, after printing the details to standard error.
+pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
+    if (view.phase == Phase::Succeeded && !view.partial) || has_stopped(view) {
+        return Ok(());
+    }
+
+    if let Some(line) = evidence::rolled_back(view) {
+        eprintln!("↺ {line}");
+    }
+    let unproven = find_nodes_awaiting_start(view);
+    for (node, step) in &unproven {
+        eprintln!("▲ {node}: {}", step.message);
+    }
+    for excuse in &view.excused {
+        eprintln!("~ excused {}: {}", excuse.node, excuse.reason);
+    }
+    print_failures(client, view);
+    print_rejected_configs(view);
+
+    if view.partial && !view.refused.is_empty() {
+        eprintln!("▲ partial: everything was restored except the configuration named above.");
+    } else if !unproven.is_empty() {
+        eprintln!(
+            "▲ not proven on the nodes named above: start Kong there, then: {}",
+            client.advice("kctl status")
+        );
+    } else if view.partial {
+        eprintln!(
+            "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
+        );
+    } else if view.phase == Phase::Compensated {
+        print_aborted_removal(view);
+    }
+
+    print_leftover_files(client, view);
+    eprintln!(
+        "  details: {} {}",
+        client.advice("kctl operation status"),
+        view.id
+    );
+    Err(CliError::OperationFailed)
+}
+
+/// The nodes whose last step could not be proven, because Kong does not run there.
+fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeStepView> {
+    let nodes = view
+        .steps
+        .iter()
+        .filter(|step| step.name != StepKind::Unstage)
+        .flat_map(|step| &step.nodes);
+    // A later step of a node replaces its earlier one.
+    let mut last_steps: BTreeMap<_, _> = nodes.map(|step| (&step.node, step)).collect();
+    last_steps.retain(|_, step| step.code == Code::AWAITS_START);
+    last_steps
+}
+
+fn print_failures(client: &Client, view: &OperationView) {
+    for step in &view.steps {
+        for node in step.nodes_with(NodeResult::Failed) {
+            eprintln!("✖ {}: {} failed", title(step), node.node);
+            eprintln!("    {}", client.advice(&node.message));
+            eprintln!("    {}", node.code);
+        }
+    }
+    if let Some(error) = &view.error {
+        eprintln!(
+            "✖ {} {} {}: {} {}",
+            view.kind,
+            view.plugins.join(" "),
+            view.phase.to_lowercase(),
+            error.code,
+            client.advice(&error.message)
+        );
+    }
+}
+
+fn print_rejected_configs(view: &OperationView) {
+    for refused in &view.refused {
+        match (refused.what.as_str(), refused.id.as_str()) {
+            (_, "") => eprintln!(
+                "✖ clients may not get the configurations of {}",
+                view.plugins.join(" ")
+            ),
+            ("", id) => eprintln!("✖ configuration {id} could not be restored"),
+            (what, id) => eprintln!("✖ {what} {id} could not be restored"),
+        }
+        let prefix = if refused.code == Code::ENTITY_REFUSED {
+            "Kong said: "
+        } else {
+            ""
+        };
+        eprintln!("    {prefix}{}", refused.message);
+    }
+}
+
+fn print_aborted_removal(view: &OperationView) {
+    let restored_nodes: usize = view
+        .steps_of(StepKind::Restore)
+        .map(|step| step.nodes.len() + step.forgotten as usize)
+        .sum();
+    let attach_summary = view
+        .steps_of(StepKind::Attach)
+        .next()
+        .map(|s| s.summary.as_str());
+    let nodes = if restored_nodes == 0 {
+        "no node had dropped the plugin"
+    } else {
+        "all nodes have the plugin again"
+    };
+    let configs = if view.refused.is_empty() {
+        "no configuration was lost"
+    } else {
+        "see above for its configurations"
+    };
+    eprintln!("↺ aborted: {nodes}; {}.", attach_summary.unwrap_or(configs));
+}
+
+fn print_leftover_files(client: &Client, view: &OperationView) {
+    let unstaged = view.steps_of(StepKind::Unstage).flat_map(|s| &s.nodes);
+    let excused_nodes: Vec<_> = unstaged
+        .filter(|n| n.status == NodeResult::Excused)
+        .map(|n| &n.node)
+        .collect();
+    if !excused_nodes.is_empty() {
+        let who = if client.is_local {
+            "a later command"
+        } else {
+            "the agent"
+        };
+        eprintln!(
+            "  staged files may remain on {}; {who} deletes them as soon as it can",
+            names(&excused_nodes)
+        );
+    }
+}

@@ -1,17 +1,16 @@
 //! Checks a plugin the way Kong would load it, without Kong: reads its files and loads them in an isolated LuaJIT.
 //!
-//! ```text
-//! LoadedPackage (+ rockspec) ─▶ report ─▶ child: this executable again, no files, no network, little time and memory
-//!                                 ▲          ├─ lua/judge.lua   errors that Kong would report on loading
-//!                                 │          └─ scan.rs         checks of the source text
-//!                                 └── rules.rs (codes, severity, help), policy ─▶ show.rs (human, SARIF)
-//! ```
+//! 1. [`check`] turns a package into a [`job`], and [`child`] starts this executable again for it.
+//! 2. That process ([`isolated`]) has no files, no network, and little time and memory. It loads the
+//!    plugin as Kong would (`lua/judge.lua`), and checks the source text ([`scan`]).
+//! 3. [`report`] applies the [`rules`] and the user's policies, and [`show`] formats the result.
 //!
 //! A plugin can harm only its own child process; a child that dies is a finding.
 
+mod check;
 mod child;
-mod described;
 mod dicts;
+mod go_plugin;
 mod inspect;
 mod isolated;
 mod job;
@@ -23,13 +22,14 @@ mod show;
 mod target;
 mod upgrade;
 
-pub use child::VERB;
+pub use check::check_package;
+pub use child::SANDBOX_SUBCOMMAND;
 pub use inspect::{Attributes, Fields, Inspection, inspect};
 pub use isolated::main;
-pub use report::{LintReport, Verdict, judge};
+pub use report::{LintReport, Verdict};
 pub use rockspec::SandboxEvaluator;
-pub use rules::{Policy, level, policy};
-pub use show::{human, sarif};
+pub use rules::{Policy, default_level, parse_policy};
+pub use show::{render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;
 

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     }
     match args.get(1).and_then(|a| a.to_str()) {
         Some("control-plane") => member(args.split_off(1)),
-        Some(lint::VERB) => lint::main(),
+        Some(lint::SANDBOX_SUBCOMMAND) => lint::main(),
         Some("node-agent") => agent(args.split_off(1)),
         _ => commands::run(args),
     }

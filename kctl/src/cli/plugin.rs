@@ -13,7 +13,7 @@ use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
 use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::complete;
-use crate::lint::{KongTarget, Policy, policy};
+use crate::lint::{KongTarget, Policy, parse_policy};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -226,7 +226,7 @@ pub struct LintPolicyArgs {
     #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
     pub kong: Option<KongTarget>,
     /// Change the level of a rule to error, warning, note or off; repeatable.
-    #[arg(long, value_name = "RULE=LEVEL", value_parser = policy, value_delimiter = ',')]
+    #[arg(long, value_name = "RULE=LEVEL", value_parser = parse_policy, value_delimiter = ',')]
     pub policy: Vec<Policy>,
     /// Skip the linter.
     #[arg(long)]

@@ -20,7 +20,6 @@ mod undo;
 use crate::cli::ConfigCommand;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use inline_json::inline_json;
 
 pub async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {

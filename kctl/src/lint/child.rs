@@ -3,25 +3,48 @@
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use super::job::{ChildMessage, Job};
 use crate::allocator;
 
 /// The hidden subcommand that runs the child.
-pub const VERB: &str = "lint-sandbox";
+pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
 /// Wall-clock limit for one job; the limit for its processor time is lower.
 const DEADLINE: Duration = Duration::from_secs(6);
 /// Limit for a child's output, in bytes.
-const MOST_OUTPUT: u64 = 4 << 20;
+const MAX_OUTPUT_BYTES: u64 = 4 << 20;
+const SIGKILL: i32 = 9;
+const SIGXCPU: i32 = 24;
 
 /// The output of a child, and whether it is complete.
 #[derive(Debug, Default)]
 pub struct ChildOutput {
     pub lines: Vec<ChildMessage>,
     /// Why the output is incomplete; `None` if it is complete.
-    pub death: Option<String>,
+    pub death: Option<Death>,
+}
+
+/// Why a child ended before its output was complete.
+#[derive(Debug)]
+pub enum Death {
+    /// It reached the limit for wall-clock time or for processor time.
+    OutOfTime,
+    Signal(i32),
+    Exit(i32),
+    WaitFailed(std::io::Error),
+}
+
+impl fmt::Display for Death {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OutOfTime => f.write_str("it did not come to an end"),
+            Self::Signal(signal) => write!(f, "it was killed by signal {signal}"),
+            Self::Exit(code) => write!(f, "it ended with {code}"),
+            Self::WaitFailed(error) => error.fmt(f),
+        }
+    }
 }
 
 /// Runs this executable as the isolated child. `files` follow the job in order.
@@ -30,7 +53,7 @@ pub struct ChildOutput {
 /// Those of starting a process.
 pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let mut child = Command::new(std::env::current_exe()?)
-        .arg(VERB)
+        .arg(SANDBOX_SUBCOMMAND)
         .env_clear()
         .envs([allocator::NO_RESERVE])
         .current_dir("/")
@@ -41,24 +64,24 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
 
     let mut input = serde_json::to_vec(job)?;
     input.push(b'\n');
-    files
-        .iter()
-        .for_each(|bytes| input.extend_from_slice(bytes));
+    for bytes in files {
+        input.extend_from_slice(bytes);
+    }
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
 
     // Write and read at the same time, so that a full pipe cannot block both processes.
     let writer = thread::spawn(move || stdin.map(|mut pipe| pipe.write_all(&input)));
-    let (done, answer) = mpsc::channel();
+    let (end_sender, end_of_output) = mpsc::channel();
     let reader = thread::spawn(move || {
         let mut text = Vec::new();
-        let _cut = stdout.map(|pipe| pipe.take(MOST_OUTPUT).read_to_end(&mut text));
-        let _gone = done.send(());
+        let _cut = stdout.map(|pipe| pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
+        let _gone = end_sender.send(());
         text
     });
 
-    let late = answer.recv_timeout(DEADLINE).is_err();
-    let death = end(&mut child, late);
+    let is_late = end_of_output.recv_timeout(DEADLINE).is_err();
+    let death = reap(&mut child, is_late);
     let text = reader.join().unwrap_or_default();
     let _closed = writer.join();
 
@@ -67,29 +90,29 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
         .lines()
         .filter_map(|l| serde_json::from_str(l).ok())
         .collect();
-    let whole = lines
+    let is_complete = lines
         .pop_if(|last| matches!(last, ChildMessage::Done))
         .is_some();
     Ok(ChildOutput {
         lines,
-        death: (!whole).then_some(death),
+        death: if is_complete { None } else { Some(death) },
     })
 }
 
-/// Waits for the child, or kills it if it is late, and describes its end. Only used if the output is incomplete.
-fn end(child: &mut Child, late: bool) -> String {
+/// Waits for the child, or kills it if it is late. The result matters only for incomplete output.
+fn reap(child: &mut Child, is_late: bool) -> Death {
     use std::os::unix::process::ExitStatusExt as _;
-    if late {
+    if is_late {
         let _gone = child.kill();
     }
     match child.wait() {
-        _ if late => "it did not come to an end".to_owned(),
+        _ if is_late => Death::OutOfTime,
         Ok(status) => match status.signal() {
-            // SIGXCPU, or SIGKILL where both limits are met at once.
-            Some(24 | 9) => "it did not come to an end".to_owned(),
-            Some(signal) => format!("it was killed by signal {signal}"),
-            None => format!("it ended with {}", status.code().unwrap_or_default()),
+            // The kernel sends SIGKILL if the soft and the hard limit are reached at once.
+            Some(SIGXCPU | SIGKILL) => Death::OutOfTime,
+            Some(signal) => Death::Signal(signal),
+            None => Death::Exit(status.code().unwrap_or_default()),
         },
-        Err(e) => e.to_string(),
+        Err(error) => Death::WaitFailed(error),
     }
 }

@@ -5,35 +5,36 @@ use super::target::KongTarget;
 
 /// (name, first version, last version), from Kong's `templates/nginx_kong.lua` at the first release of each minor
 /// version, 0.9 to 3.9, and the one that its `conf_loader` adds. Includes those that depend on the node's settings.
+/// Versions are written as by [`KongTarget::number`]: 303 is 3.3, and 14 is 0.14.
 const DICTS: &[(&str, u32, u32)] = &[
-    ("kong", 10, NOW),
+    ("kong", 10, STILL_PRESENT),
     ("kong_cache", 11, 13),
     ("kong_cassandra", 11, 303),
-    ("kong_cluster_events", 11, NOW),
+    ("kong_cluster_events", 11, STILL_PRESENT),
     ("kong_clustering", 200, 201),
-    ("kong_core_db_cache", 200, NOW),
+    ("kong_core_db_cache", 200, STILL_PRESENT),
     ("kong_core_db_cache_2", 200, 208),
-    ("kong_core_db_cache_miss", 200, NOW),
+    ("kong_core_db_cache_miss", 200, STILL_PRESENT),
     ("kong_core_db_cache_miss_2", 200, 208),
-    ("kong_db_cache", 14, NOW),
+    ("kong_db_cache", 14, STILL_PRESENT),
     ("kong_db_cache_2", 102, 208),
-    ("kong_db_cache_miss", 14, NOW),
+    ("kong_db_cache_miss", 14, STILL_PRESENT),
     ("kong_db_cache_miss_2", 102, 208),
-    ("kong_dns_cache", 308, NOW),
-    ("kong_healthchecks", 12, NOW),
-    ("kong_locks", 14, NOW),
+    ("kong_dns_cache", 308, STILL_PRESENT),
+    ("kong_healthchecks", 12, STILL_PRESENT),
+    ("kong_locks", 14, STILL_PRESENT),
     ("kong_process_events", 11, 302),
-    ("kong_rate_limiting_counters", 14, NOW),
-    ("kong_secrets", 304, NOW),
-    ("prometheus_metrics", 14, NOW),
+    ("kong_rate_limiting_counters", 14, STILL_PRESENT),
+    ("kong_secrets", 304, STILL_PRESENT),
+    ("prometheus_metrics", 14, STILL_PRESENT),
 ];
-const NOW: u32 = u32::MAX;
+const STILL_PRESENT: u32 = u32::MAX;
 
 /// Whether that version of Kong has the dictionary.
 pub fn provides(name: &str, kong: KongTarget) -> bool {
     DICTS
         .iter()
-        .any(|(n, from, to)| *n == name && (*from..=*to).contains(&kong.number()))
+        .any(|(dict, first, last)| *dict == name && (*first..=*last).contains(&kong.number()))
 }
 
 #[cfg(test)]

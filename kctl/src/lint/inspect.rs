@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::job::{ChildMessage, Job};
 use super::target::KongTarget;
-use super::{child, described, report};
+use super::{check, child, go_plugin};
 
 /// Versions of Kong to try in turn: a plugin may need modules that later ones dropped.
 const KONGS: [(u32, u32); 5] = [(3, 9), (3, 4), (2, 8), (1, 5), (0, 14)];
@@ -66,42 +66,42 @@ impl Inspection {
 /// # Errors
 /// Those of starting a process.
 pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
-    if let Some(lua) = described::as_lua(loaded) {
+    if let Some(lua) = go_plugin::as_lua(loaded) {
         return inspect(&lua);
     }
     let [newest, older @ ..] = KONGS.map(|(major, minor)| KongTarget { major, minor });
-    let first = for_kong(loaded, newest)?;
-    if first
+    let newest_inspection = inspect_for_kong(loaded, newest)?;
+    // An older Kong can help only if Lua misses a module or a typedef.
+    if newest_inspection
         .errors()
         .any(|error| error.contains("not found") || error.contains("typedef"))
     {
         for kong in older {
-            let inspection = for_kong(loaded, kong)?;
-            if inspection.errors().count() < first.errors().count() {
+            let inspection = inspect_for_kong(loaded, kong)?;
+            if inspection.errors().count() < newest_inspection.errors().count() {
                 return Ok(inspection);
             }
         }
     }
-    Ok(first)
+    Ok(newest_inspection)
 }
 
-fn for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
-    let (job, files) = report::job(loaded, &kong.into());
+fn inspect_for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
+    let (job, files) = check::build_job(loaded, &kong.into());
     let output = child::run(&Job::Inspect(job), &files)?;
-    let answer = output.lines.into_iter().find_map(|line| match line {
-        ChildMessage::Inspected(json) => {
-            Some(serde_json::from_str(&json).map_err(|e| e.to_string()))
+    for message in output.lines {
+        match message {
+            ChildMessage::Inspected(json) => {
+                let inspection = serde_json::from_str(&json);
+                return Ok(inspection.unwrap_or_else(|e| Inspection::failed(e.to_string())));
+            }
+            ChildMessage::Found(failure) => return Ok(Inspection::failed(failure.message)),
+            _ => {}
         }
-        ChildMessage::Found(failure) => Some(Err(failure.message)),
-        _ => None,
-    });
-    let stopped = || {
-        Err(format!(
-            "loading was stopped: {}",
-            output.death.unwrap_or_default()
-        ))
-    };
-    Ok(answer
-        .unwrap_or_else(stopped)
-        .unwrap_or_else(Inspection::failed))
+    }
+    let death = output
+        .death
+        .map(|death| death.to_string())
+        .unwrap_or_default();
+    Ok(Inspection::failed(format!("loading was stopped: {death}")))
 }

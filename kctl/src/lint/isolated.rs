@@ -17,7 +17,7 @@ use std::rc::Rc;
 use super::job::{ChildMessage, FileHeader, Job, PluginJob};
 
 /// Bytes of all files of a job: more than a release may have.
-const MOST_INPUT: u64 = 64 << 20;
+const MAX_INPUT_BYTES: u64 = 64 << 20;
 
 /// Runs `kctl lint-sandbox`.
 pub fn main() -> ExitCode {
@@ -31,42 +31,44 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> io::Result<()> {
-    let mut input = io::stdin().lock().take(MOST_INPUT);
-    let mut head = String::new();
-    input.read_line(&mut head)?;
-    let job: Job = serde_json::from_str(&head)?;
+    let mut input = io::stdin().lock().take(MAX_INPUT_BYTES);
+    let mut header = String::new();
+    input.read_line(&mut header)?;
+    let job: Job = serde_json::from_str(&header)?;
     let mut rest = Vec::new();
     input.read_to_end(&mut rest)?;
     limits::set()?;
-    obey(&job, &rest, Rc::new(|line| say(&line)));
-    say(&ChildMessage::Done);
+    run_job(&job, &rest, Rc::new(|line| write_message(&line)));
+    write_message(&ChildMessage::Done);
     Ok(())
 }
 
 /// Takes each line at once, so that the output of a child that dies shows what it was doing.
 pub type LineSink = Rc<dyn Fn(ChildMessage)>;
 
-/// Runs the job in this process. `say` gets every line except `ChildMessage::Done`.
-pub fn obey(job: &Job, bytes: &[u8], say: LineSink) {
+/// Runs the job in this process. `sink` gets every line except `ChildMessage::Done`.
+pub fn run_job(job: &Job, bytes: &[u8], sink: LineSink) {
     match job {
-        Job::Rockspec(name) => say(ChildMessage::Rockspec(evaluate::rockspec(name, bytes))),
-        Job::Plugin(job) => plugin::judge(job, files(job, bytes), say),
-        Job::Inspect(job) => plugin::inspect(job, &files(job, bytes), &say),
+        Job::Rockspec(name) => sink(ChildMessage::Rockspec(evaluate::evaluate_rockspec(
+            name, bytes,
+        ))),
+        Job::Plugin(job) => plugin::check(job, split_files(job, bytes), sink),
+        Job::Inspect(job) => plugin::inspect(job, &split_files(job, bytes), &sink),
     }
 }
 
 /// Splits the input into the job's files.
-fn files(job: &PluginJob, mut rest: &[u8]) -> Vec<Vec<u8>> {
-    let take = |head: &FileHeader| {
-        let (file, left) = rest.split_at(head.size.min(rest.len()));
-        rest = left;
+fn split_files(job: &PluginJob, mut rest: &[u8]) -> Vec<Vec<u8>> {
+    let take = |header: &FileHeader| {
+        let (file, remainder) = rest.split_at(header.size.min(rest.len()));
+        rest = remainder;
         file.to_vec()
     };
     job.files.iter().map(take).collect()
 }
 
 /// Writes a line to standard output. Ignores errors: they mean that the parent is gone.
-fn say(line: &ChildMessage) {
+fn write_message(line: &ChildMessage) {
     let mut out = io::stdout().lock();
     let text = serde_json::to_string(line).unwrap_or_default();
     let _gone = writeln!(out, "{text}").and_then(|()| out.flush());

@@ -1,6 +1,7 @@
-//! The protocol between kctl and the process that runs foreign Lua: one job in, lines out.
+//! The protocol between kctl and its child process that runs untrusted Lua: one [`Job`] goes in,
+//! and a [`ChildMessage`] comes out on each line.
 
-use kctl_package::{KnownKong, RockspecGlobals};
+use kctl_package::{KnownKong, Require, RockspecGlobals};
 use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +68,8 @@ pub struct RawFinding {
     /// From 1; 0 if unknown.
     pub line: u32,
     pub message: String,
+    /// The required module, if the scan of the sources made the finding for a `require`.
+    pub module: Option<String>,
 }
 
 impl RawFinding {
@@ -77,6 +80,22 @@ impl RawFinding {
             file: file.to_owned(),
             line: 0,
             message,
+            module: None,
+        }
+    }
+
+    /// A finding of the scan of the sources.
+    pub fn at_line(rule: Code, file: &str, line: usize, message: String) -> Self {
+        Self {
+            line: u32::try_from(line).unwrap_or(0),
+            ..Self::new(rule, file, message)
+        }
+    }
+
+    pub fn of_require(rule: Code, file: &str, require: &Require, message: String) -> Self {
+        Self {
+            module: require.module.clone(),
+            ..Self::at_line(rule, file, require.line, message)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs rockspecs in the isolated child.
+//! Evaluates rockspecs for packing. They are untrusted Lua, so they run in the isolated child.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +11,7 @@ use super::child;
 use super::job::{ChildMessage, Job};
 
 /// Results of earlier runs. For a repository of many plugins, packing evaluates all its rockspecs once for each plugin.
-static KNOWN: Mutex<BTreeMap<Source, Result<RockspecGlobals, Fault>>> = Mutex::new(BTreeMap::new());
+static CACHE: Mutex<BTreeMap<Source, Result<RockspecGlobals, Fault>>> = Mutex::new(BTreeMap::new());
 
 /// A rockspec's file name and text.
 type Source = (String, Vec<u8>);
@@ -22,8 +22,8 @@ pub struct SandboxEvaluator;
 
 impl Evaluator for SandboxEvaluator {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        known
+        let mut cache = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+        cache
             .entry((name.to_owned(), source.to_vec()))
             .or_insert_with(|| run(name, source))
             .clone()
@@ -31,15 +31,16 @@ impl Evaluator for SandboxEvaluator {
 }
 
 fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
-    let told = child::run(&Job::Rockspec(name.to_owned()), &[source])
+    let output = child::run(&Job::Rockspec(name.to_owned()), &[source])
         .map_err(|e| refused(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
-    for line in told.lines {
+    for line in output.lines {
         if let ChildMessage::Rockspec(result) = line {
             return result.map_err(|(code, message)| refused(code, message));
         }
     }
-    let why = told
-        .death
-        .unwrap_or_else(|| "running it gave no result".into());
+    let why = match output.death {
+        Some(death) => death.to_string(),
+        None => "running it gave no result".into(),
+    };
     Err(refused(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}")))
 }

@@ -1,5 +1,6 @@
 //! The rules of the linter: stable codes with their severities. Their texts are with those of `kctl explain`.
 
+use Severity::{Error, Note, Warning};
 use kctl_shared::codes::Code;
 use kctl_shared::word_enum;
 use serde::Serialize;
@@ -35,8 +36,6 @@ impl Rule {
 const fn rule(code: Code, severity: Severity) -> Rule {
     Rule { code, severity }
 }
-
-use Severity::{Error, Note, Warning};
 
 pub const RULES: &[Rule] = &[
     rule(Code::SYNTAX_ERROR, Error),
@@ -100,7 +99,7 @@ pub fn find(code: &Code) -> Option<&'static Rule> {
 }
 
 /// `error`, `warning` or `note`, unless `--policy` says otherwise; `None` for codes that are no rule.
-pub fn level(code: &Code) -> Option<&'static str> {
+pub fn default_level(code: &Code) -> Option<&'static str> {
     find(code).map(|rule| rule.severity.as_str())
 }
 
@@ -114,7 +113,7 @@ pub struct Policy {
 
 /// # Errors
 /// A message for the command line. Rules about what Kong refuses always stay errors.
-pub fn policy(text: &str) -> Result<Policy, String> {
+pub fn parse_policy(text: &str) -> Result<Policy, String> {
     let Some((code, level)) = text.split_once('=') else {
         return Err(format!("{text:?} is not RULE=error|warning|note|off"));
     };
@@ -164,29 +163,29 @@ mod tests {
     }
 
     #[test]
-    fn policies() {
+    fn a_policy_sets_a_level_but_cannot_lower_an_error() {
         assert_eq!(
-            policy("RUNS_COMMANDS=error"),
+            parse_policy("RUNS_COMMANDS=error"),
             Ok(Policy {
                 rule: Code::RUNS_COMMANDS,
                 severity: Some(Error)
             })
         );
         assert_eq!(
-            policy("FFI=off"),
+            parse_policy("FFI=off"),
             Ok(Policy {
                 rule: Code::FFI,
                 severity: None
             })
         );
-        for wrong in [
+        for invalid in [
             "FFI",
             "FFI=maybe",
             "NO_SUCH=error",
             "SYNTAX_ERROR=off",
             "LOAD_ERROR=warning",
         ] {
-            assert!(policy(wrong).is_err(), "{wrong}");
+            assert!(parse_policy(invalid).is_err(), "{invalid}");
         }
     }
 }

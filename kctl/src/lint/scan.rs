@@ -1,4 +1,8 @@
 //! Scans a plugin's source text without running it: which modules it requires, and what it may do to its node.
+//!
+//! This finds problems in code that loading does not run. A `require` is *optional* inside a
+//! `pcall`, *conditional* inside a branch, and *deferred* inside a function. A file's *key* is its
+//! path below the Lua root.
 
 mod versions;
 
@@ -11,7 +15,7 @@ use super::dicts;
 use super::job::{PluginJob, RawFinding};
 
 /// Modules below `kong.plugins.NAME` that Kong or its worker loads by itself.
-const ENTRIES: [&str; 7] = [
+const ENTRY_POINTS: [&str; 7] = [
     "handler",
     "schema",
     "daos",
@@ -34,33 +38,35 @@ impl<'a> Sources<'a> {
             .files
             .iter()
             .zip(files)
-            .filter(|(head, _)| head.key.ends_with(".lua"));
+            .filter(|(header, _)| header.key.ends_with(".lua"));
         Self {
             job,
             scans: lua
-                .map(|(head, bytes)| (head.key.as_str(), Scan::of(bytes)))
+                .map(|(header, bytes)| (header.key.as_str(), Scan::of(bytes)))
                 .collect(),
         }
     }
 
-    fn own(&self) -> String {
+    /// The start of the names of the plugin's own modules.
+    fn module_prefix(&self) -> String {
         format!("kong.plugins.{}.", self.job.plugin)
     }
 
     /// The key of a module's file.
-    fn file(&self, module: &str) -> Option<&'a str> {
+    fn find_file(&self, module: &str) -> Option<&'a str> {
         let path = module.replace('.', "/");
-        let ways = [format!("{path}.lua"), format!("{path}/init.lua")];
-        ways.iter()
+        let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
+        paths
+            .iter()
             .find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
     }
 
     /// The files that the plugin cannot work without. A library may have functions and branches that never run.
-    pub fn needed(&self) -> BTreeSet<&'a str> {
-        let own = self.own().replace('.', "/");
+    pub fn needed_files(&self) -> BTreeSet<&'a str> {
+        let own = self.module_prefix().replace('.', "/");
         let mut needed = self.reachable_by(|file, require| {
-            !(require.optional || require.conditional)
-                && (file.starts_with(&own) || !require.deferred)
+            let is_unavoidable = !require.optional && !require.conditional;
+            is_unavoidable && (file.starts_with(&own) || !require.deferred)
         });
         // Only a Kong with a database loads migrations.
         needed.retain(|file| !file.starts_with(&format!("{own}migrations")));
@@ -68,15 +74,16 @@ impl<'a> Sources<'a> {
     }
 
     /// Pairs of a file and a module that its main chunk requires on every path.
-    pub fn unconditional(&self) -> BTreeSet<(String, String)> {
+    pub fn unconditional_requires(&self) -> BTreeSet<(String, String)> {
         let mut pairs = BTreeSet::new();
         for (file, scan) in &self.scans {
-            let plain = scan
+            let unconditional = scan
                 .requires
                 .iter()
                 .filter(|r| !(r.optional || r.conditional || r.deferred));
             pairs.extend(
-                plain.filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))),
+                unconditional
+                    .filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))),
             );
         }
         pairs
@@ -84,104 +91,117 @@ impl<'a> Sources<'a> {
 
     /// Files that Kong loads, and those that they require, at once or later, through the requires that `follows` accepts.
     fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
-        let mut found = BTreeSet::new();
-        let mut todo: Vec<&str> = ENTRIES
+        let mut reachable = BTreeSet::new();
+        let mut pending: Vec<&str> = ENTRY_POINTS
             .iter()
-            .filter_map(|e| self.file(&format!("{}{e}", self.own())))
+            .filter_map(|e| self.find_file(&format!("{}{e}", self.module_prefix())))
             .collect();
-        while let Some(file) = todo.pop() {
-            if found.insert(file) {
+        while let Some(file) = pending.pop() {
+            if reachable.insert(file) {
                 let requires = self
                     .scans
                     .get(file)
                     .into_iter()
                     .flat_map(|scan| &scan.requires);
                 let followed = requires.filter(|require| follows(file, require));
-                todo.extend(followed.filter_map(|require| self.file(require.module.as_ref()?)));
+                pending.extend(
+                    followed.filter_map(|require| self.find_file(require.module.as_ref()?)),
+                );
             }
         }
         // Migrations are required by the names in their list.
         let migrations = format!("kong/plugins/{}/migrations/", self.job.plugin);
-        found.extend(self.scans.keys().filter(|k| k.starts_with(&migrations)));
-        found
+        reachable.extend(self.scans.keys().filter(|k| k.starts_with(&migrations)));
+        reachable
     }
 
-    /// All findings, without duplicates. `listed` tells whether Kong includes a module that is not its own, and `ran`
+    /// All findings, without duplicates. `kong_includes` tells whether Kong includes a module that is not its own, and `has_run`
     /// whether loading the plugin ran a file.
-    pub fn findings(
+    pub fn collect_findings(
         &self,
-        listed: &dyn Fn(&str) -> bool,
-        ran: &dyn Fn(&str) -> bool,
+        kong_includes: &dyn Fn(&str) -> bool,
+        has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        let mut found: Vec<RawFinding> = Vec::new();
-        let mut seen = BTreeSet::new();
         let reachable = self.reachable_by(|_, _| true);
+        let mut findings = Vec::new();
+        let mut reported = BTreeSet::new();
+        for (file, scan) in &self.scans {
+            if !reachable.contains(file) {
+                continue;
+            }
 
-        for (file, scan) in self
-            .scans
+            // A module or a dictionary is reported once for the whole plugin.
+            let requires = self.check_requires(file, scan, kong_includes);
+            for finding in requires.into_iter().chain(self.check_dicts(file, scan)) {
+                let is_new = reported.insert((finding.rule.clone(), finding.message.clone()));
+                if is_new || finding.rule == Code::DYNAMIC_REQUIRE {
+                    findings.push(finding);
+                }
+            }
+            findings.extend(check_risky_functions(file, scan));
+        }
+        findings.extend(self.find_gone_modules(&reachable, has_run));
+        findings.extend(self.find_taken_modules());
+        findings
+    }
+
+    fn check_requires(
+        &self,
+        file: &str,
+        scan: &Scan,
+        kong_includes: &dyn Fn(&str) -> bool,
+    ) -> Vec<RawFinding> {
+        scan.requires
             .iter()
-            .filter(|(file, _)| reachable.contains(*file))
-        {
-            for require in &scan.requires {
-                let said = match &require.module {
-                    None => Some((
+            .filter_map(|require| {
+                let (rule, message) = match &require.module {
+                    None => (
                         Code::DYNAMIC_REQUIRE,
                         "the required module is only known at run time".to_owned(),
-                    )),
-                    Some(module) if self.is_gone(module) => None,
-                    Some(module) => self.required(module, require.optional, listed),
+                    ),
+                    // `versions` reports these.
+                    Some(module) if self.is_gone(module) => return None,
+                    Some(module) => self.check_module(module, require.optional, kong_includes)?,
                 };
-                let Some((rule, message)) = said else {
-                    continue;
-                };
-                if seen.insert((rule.clone(), message.clone())) || rule == Code::DYNAMIC_REQUIRE {
-                    found.push(raw(rule, file, require.line, message));
-                }
-            }
-
-            for dict in &scan.dicts {
-                if dicts::provides(&dict.name, self.job.kong) || self.job.dicts.contains(&dict.name)
-                {
-                    continue;
-                }
-                let message = format!(
-                    "ngx.shared.{} is nil unless nginx creates it: the plugin does not declare `nginx_http_lua_shared_dict = {0} 10m`",
-                    dict.name
-                );
-                if seen.insert((Code::SHARED_DICT_UNDECLARED, message.clone())) {
-                    found.push(raw(Code::SHARED_DICT_UNDECLARED, file, dict.line, message));
-                }
-            }
-
-            for mention in &scan.mentions {
-                let (rule, what) = meaning(&mention.name);
-                if seen.insert((rule.clone(), format!("{file} {}", mention.name))) {
-                    found.push(raw(
-                        rule,
-                        file,
-                        mention.line,
-                        format!("{} {what}", mention.name),
-                    ));
-                }
-            }
-        }
-        found.extend(self.gone(&reachable, ran));
-        found.extend(self.taken());
-        found
+                Some(RawFinding::of_require(rule, file, require, message))
+            })
+            .collect()
     }
 
-    fn required(
+    /// Finds shared dictionaries that neither Kong creates nor the plugin declares.
+    fn check_dicts(&self, file: &str, scan: &Scan) -> Vec<RawFinding> {
+        let mut findings = Vec::new();
+        for dict in &scan.dicts {
+            if dicts::provides(&dict.name, self.job.kong) || self.job.dicts.contains(&dict.name) {
+                continue;
+            }
+            let message = format!(
+                "ngx.shared.{} is nil unless nginx creates it: the plugin does not declare `nginx_http_lua_shared_dict = {0} 10m`",
+                dict.name
+            );
+            findings.push(RawFinding::at_line(
+                Code::SHARED_DICT_UNDECLARED,
+                file,
+                dict.line,
+                message,
+            ));
+        }
+        findings
+    }
+
+    /// Returns the rule and the message for a required module, or `None` if there is nothing to say.
+    fn check_module(
         &self,
         module: &str,
         optional: bool,
-        listed: &dyn Fn(&str) -> bool,
+        kong_includes: &dyn Fn(&str) -> bool,
     ) -> Option<(Code, String)> {
-        if self.file(module).is_some() {
+        if self.find_file(module).is_some() {
             return None;
         }
 
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
-            if self.job.known.has(module) || listed(module) {
+            if self.job.known.has(module) || kong_includes(module) {
                 return Some((
                     Code::MODULE_KONGS_OWN,
                     format!(
@@ -197,7 +217,7 @@ impl<'a> Sources<'a> {
             ));
         }
 
-        if module.starts_with(&self.own()) {
+        if module.starts_with(&self.module_prefix()) {
             let rule = if optional {
                 Code::DEPENDENCY_OPTIONAL
             } else {
@@ -222,7 +242,7 @@ impl<'a> Sources<'a> {
 
         match module {
             "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
-            _ if listed(module) => None,
+            _ if kong_includes(module) => None,
             _ if optional => Some((
                 Code::DEPENDENCY_OPTIONAL,
                 format!("{module} is used if it is installed; Kong does not include it"),
@@ -242,7 +262,20 @@ fn plugin_of(module: &str) -> Option<&str> {
     Some(module.strip_prefix("kong.plugins.")?.split_once('.')?.0)
 }
 
-fn meaning(name: &str) -> (Code, &'static str) {
+/// Reports functions such as `os.execute`, each once for the file.
+fn check_risky_functions(file: &str, scan: &Scan) -> Vec<RawFinding> {
+    let mut reported = BTreeSet::new();
+    scan.mentions
+        .iter()
+        .filter(|mention| reported.insert(&mention.name))
+        .map(|mention| {
+            let (rule, risk) = describe_risk(&mention.name);
+            RawFinding::at_line(rule, file, mention.line, format!("{} {risk}", mention.name))
+        })
+        .collect()
+}
+
+fn describe_risk(name: &str) -> (Code, &'static str) {
     match name {
         "os.exit" => (Code::OS_EXIT_CALL, "ends the worker and all its requests"),
         "os.execute" | "io.popen" => (
@@ -254,14 +287,5 @@ fn meaning(name: &str) -> (Code, &'static str) {
             (Code::LOADS_CODE, "creates code from text or files")
         }
         _ => (Code::TOUCHES_FILES, "accesses files of the node"),
-    }
-}
-
-fn raw(rule: Code, file: &str, line: usize, message: String) -> RawFinding {
-    RawFinding {
-        rule,
-        file: file.to_owned(),
-        line: u32::try_from(line).unwrap_or(0),
-        message,
     }
 }

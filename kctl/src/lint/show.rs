@@ -7,8 +7,8 @@ use super::report::{Finding, LintReport, Verdict};
 use super::rules::{self, Severity};
 use crate::output::format_location;
 
-/// Lists the findings, each with what to do. Notes are only counted, unless `notes` is set.
-pub fn human(reports: &[LintReport], notes: bool) -> String {
+/// Lists the findings, each with what to do. Notes are only counted, unless `show_notes` is set.
+pub fn render_text(reports: &[LintReport], show_notes: bool) -> String {
     let mut out = String::new();
     for report in reports {
         let mark = match report.verdict {
@@ -33,27 +33,28 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
                 report.needs.join(", ")
             ));
         }
-        let told = report
-            .findings
-            .iter()
-            .filter(|f| notes || f.severity > Severity::Note);
-        told.for_each(|finding| out.push_str(&one(finding)));
-        let silent = report
+
+        for finding in &report.findings {
+            if show_notes || finding.severity > Severity::Note {
+                out.push_str(&render_finding(finding));
+            }
+        }
+        let note_count = report
             .findings
             .iter()
             .filter(|f| f.severity == Severity::Note)
             .count();
-        if !notes && silent > 0 {
+        if !show_notes && note_count > 0 {
             out.push_str(&format!(
                 "  {} more with --notes\n",
-                plural::count(silent, "note")
+                plural::count(note_count, "note")
             ));
         }
     }
     out
 }
 
-fn one(finding: &Finding) -> String {
+fn render_finding(finding: &Finding) -> String {
     let place = format_location(&finding.file, finding.line as usize);
     // Lua's own message may begin with the same place.
     let message = finding
@@ -74,21 +75,21 @@ fn one(finding: &Finding) -> String {
 }
 
 /// One run over all plugins.
-pub fn sarif(reports: &[LintReport]) -> Value {
+pub fn render_sarif(reports: &[LintReport]) -> Value {
     let results = reports
         .iter()
-        .flat_map(|r| r.findings.iter().map(|f| result(f, &r.plugin)));
+        .flat_map(|r| r.findings.iter().map(|f| to_sarif_result(f, &r.plugin)));
     let results: Vec<Value> = results.collect();
-    let known = rules::RULES
+    let rule_descriptions = rules::RULES
         .iter()
-        .filter_map(|r| Some((r, r.code.entry()?)))
-        .map(|(r, entry)| {
+        .filter_map(|rule| Some((rule, rule.code.entry()?)))
+        .map(|(rule, entry)| {
             json!({
-                "id": r.code,
+                "id": rule.code,
                 "shortDescription": { "text": entry.means },
                 "fullDescription": { "text": entry.why },
                 "help": { "text": entry.todo },
-                "defaultConfiguration": { "level": r.severity.as_str() },
+                "defaultConfiguration": { "level": rule.severity.as_str() },
             })
         });
     json!({
@@ -98,7 +99,7 @@ pub fn sarif(reports: &[LintReport]) -> Value {
             "tool": { "driver": {
                 "name": "kctl plugin lint",
                 "version": env!("CARGO_PKG_VERSION"),
-                "rules": known.collect::<Vec<_>>(),
+                "rules": rule_descriptions.collect::<Vec<_>>(),
             }},
             "results": results,
             "columnKind": "utf16CodeUnits",
@@ -106,7 +107,7 @@ pub fn sarif(reports: &[LintReport]) -> Value {
     })
 }
 
-fn result(finding: &Finding, plugin: &str) -> Value {
+fn to_sarif_result(finding: &Finding, plugin: &str) -> Value {
     let text = if finding.help.is_empty() {
         finding.message.clone()
     } else {
@@ -119,7 +120,7 @@ fn result(finding: &Finding, plugin: &str) -> Value {
         "properties": { "plugin": plugin },
     });
     if !finding.file.is_empty() {
-        let mut place = json!({ "artifactLocation": { "uri": uri(&finding.file) } });
+        let mut place = json!({ "artifactLocation": { "uri": to_uri(&finding.file) } });
         if finding.line > 0 {
             place["region"] = json!({ "startLine": finding.line });
         }
@@ -129,14 +130,14 @@ fn result(finding: &Finding, plugin: &str) -> Value {
 }
 
 /// A relative path as a URI reference.
-fn uri(path: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~/".contains(&b);
+fn to_uri(path: &str) -> String {
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
     path.bytes()
-        .map(|b| {
-            if plain(b) {
-                char::from(b).to_string()
+        .map(|byte| {
+            if is_unreserved(byte) {
+                char::from(byte).to_string()
             } else {
-                format!("%{b:02X}")
+                format!("%{byte:02X}")
             }
         })
         .collect()

@@ -28,28 +28,30 @@ impl KongTarget {
     /// # Errors
     /// A message for the command line.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not a version of Kong such as 3.9, 2.8 or 3.x");
+        let invalid = || format!("{text:?} is not a version of Kong such as 3.9, 2.8 or 3.x");
         let mut parts = text
             .trim_start_matches('v')
             .trim_end_matches("-enterprise-edition")
             .split('.');
         let major = parts
             .next()
-            .and_then(|p| p.parse().ok())
-            .ok_or_else(wrong)?;
+            .and_then(|part| part.parse().ok())
+            .ok_or_else(invalid)?;
         let minor = match parts.next() {
             None | Some("x") => NEWEST
                 .iter()
                 .find(|(m, _)| *m == major)
                 .map(|(_, minor)| *minor)
-                .ok_or_else(wrong)?,
-            Some(part) => part.parse().ok().filter(|m| *m < 100).ok_or_else(wrong)?,
+                .ok_or_else(invalid)?,
+            Some(part) => part.parse().ok().filter(|m| *m < 100).ok_or_else(invalid)?,
         };
-        let digits = |p: &str| p == "x" || !p.is_empty() && p.bytes().all(|b| b.is_ascii_digit());
-        if parts.all(digits) {
+        let is_number_or_x = |part: &str| {
+            part == "x" || (!part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
+        };
+        if parts.all(is_number_or_x) {
             Ok(Self { major, minor })
         } else {
-            Err(wrong())
+            Err(invalid())
         }
     }
 
@@ -57,7 +59,7 @@ impl KongTarget {
     ///
     /// # Errors
     /// `PLUGIN_BUNDLED`.
-    pub fn allows(self, plugin: &PluginName) -> Result<(), Fault> {
+    pub fn ensure_not_bundled(self, plugin: &PluginName) -> Result<(), Fault> {
         if !KnownKong::from(self).bundles(plugin.as_str()) {
             return Ok(());
         }
@@ -121,7 +123,7 @@ mod tests {
 
     #[test]
     fn bundled_names_depend_on_the_version() {
-        for (name, kong, free) in [
+        for (name, kong, is_free) in [
             ("redirect", "3.8", true),
             ("redirect", "3.9", false),
             ("ai-proxy", "3.4", true),
@@ -130,8 +132,11 @@ mod tests {
         ] {
             let plugin = PluginName::parse(name).unwrap();
             assert_eq!(
-                KongTarget::parse(kong).unwrap().allows(&plugin).is_ok(),
-                free,
+                KongTarget::parse(kong)
+                    .unwrap()
+                    .ensure_not_bundled(&plugin)
+                    .is_ok(),
+                is_free,
                 "{name} {kong}"
             );
         }

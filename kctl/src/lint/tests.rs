@@ -1,25 +1,29 @@
 //! Checks tables of small plugins, modelled on real ones, against Kong's verdicts.
+//!
+//! The plugin is always called `p`. In the tables, an empty code means that nothing is reported.
 
 mod doubt;
 
+use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kctl_package::KnownKong;
-use kctl_shared::codes::Code;
 
 use super::isolated;
-use super::job::{ChildMessage, FileHeader, Job, PluginJob};
+use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::rules::{self, Severity};
 use super::target::KongTarget;
 
 const SCHEMA: &str =
+/// Its priority differs from those of all bundled plugins.
     "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
+const NONE: [&str; 0] = [];
 
 /// All findings about a plugin. This runs in the test's process; the limits are tested through the executable.
-fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)> {
-    let heads = files.iter().map(|(path, text)| FileHeader {
+fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
+    let headers = files.iter().map(|(path, text)| FileHeader {
         key: format!("kong/plugins/p/{path}"),
         chunk: format!("src/{path}"),
         size: text.len(),
@@ -28,39 +32,40 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
         plugin: "p".into(),
         kong: KongTarget::parse(kong).unwrap(),
         known: KnownKong::new(kong, Arc::default()).unwrap(),
-        files: heads.collect(),
+        files: headers.collect(),
         beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],
     });
     let bytes: String = files.iter().map(|(_, text)| *text).collect();
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let heard = Arc::clone(&told);
-    isolated::obey(
-        &job,
-        bytes.as_bytes(),
-        Rc::new(move |line| {
-            if let ChildMessage::Found(raw) = line {
-                heard
-                    .lock()
-                    .unwrap()
-                    .push((raw.rule.to_string(), raw.file, raw.line, raw.message));
-            }
-        }),
-    );
-    Arc::try_unwrap(told).map_or_else(|_| Vec::new(), |m| m.into_inner().unwrap())
+
+    let findings = Rc::new(RefCell::new(Vec::new()));
+    let collector = Rc::clone(&findings);
+    let sink = Rc::new(move |message| {
+        if let ChildMessage::Found(finding) = message {
+            collector.borrow_mut().push(finding);
+        }
+    });
+    isolated::run_job(&job, bytes.as_bytes(), sink);
+    findings.take()
 }
 
-fn codes(kong: &str, files: &[(&str, &str)], least: Severity) -> Vec<String> {
-    let found = lint(kong, files);
-    let grave = found
+/// The codes of the findings with at least this severity.
+fn lint_codes(kong: &str, files: &[(&str, &str)], least: Severity) -> Vec<String> {
+    lint(kong, files)
         .iter()
-        .filter(|f| rules::find(&Code::parse(&f.0)).is_some_and(|r| r.severity >= least));
-    grave.map(|f| f.0.clone()).collect()
+        .filter(|f| rules::find(&f.rule).is_some_and(|rule| rule.severity >= least))
+        .map(|f| f.rule.to_string())
+        .collect()
+}
+
+/// Turns the expected code of a table row into a list.
+fn as_list(code: &str) -> Vec<&str> {
+    if code.is_empty() { vec![] } else { vec![code] }
 }
 
 /// The errors of a handler with a valid schema.
-fn handler(kong: &str, text: &str) -> Vec<String> {
-    codes(
+fn handler_errors(kong: &str, text: &str) -> Vec<String> {
+    lint_codes(
         kong,
         &[("handler.lua", text), ("schema.lua", SCHEMA)],
         Severity::Error,
@@ -68,8 +73,8 @@ fn handler(kong: &str, text: &str) -> Vec<String> {
 }
 
 /// The errors of a schema with a valid handler.
-fn schema(kong: &str, text: &str) -> Vec<String> {
-    codes(
+fn schema_errors(kong: &str, text: &str) -> Vec<String> {
+    lint_codes(
         kong,
         &[("handler.lua", HANDLER), ("schema.lua", text)],
         Severity::Error,
@@ -77,7 +82,7 @@ fn schema(kong: &str, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn handlers() {
+fn a_handler_gets_the_error_that_its_kong_would_report() {
     for (kong, text, expected) in [
         ("3.9", HANDLER, ""),
         ("3.9", "return { PRIORITY = 1, VERSION = 'v1.2' }", ""),
@@ -195,12 +200,11 @@ fn handlers() {
             "",
         ),
     ] {
-        let expected: &[&str] = if expected.is_empty() {
-            &[]
-        } else {
-            &[expected]
-        };
-        assert_eq!(handler(kong, text), expected, "{kong}: {text}");
+        assert_eq!(
+            handler_errors(kong, text),
+            as_list(expected),
+            "{kong}: {text}"
+        );
     }
 }
 
@@ -249,41 +253,46 @@ fn files_commands_and_variables_of_nodes_are_warnings() {
             ("schema.lua", SCHEMA),
             ("key.lua", key),
         ];
-        assert_eq!(codes("3.9", &files, Severity::Error), [""; 0], "{text}");
-        let found = lint("3.9", &files);
-        let told: Vec<_> = found
+        assert_eq!(lint_codes("3.9", &files, Severity::Error), NONE, "{text}");
+        let findings = lint("3.9", &files);
+        let messages: Vec<_> = findings
             .iter()
-            .filter(|f| f.0 == "LOAD_NEEDS_NODE")
-            .map(|f| f.3.as_str())
+            .filter(|f| f.rule.as_str() == "LOAD_NEEDS_NODE")
+            .map(|f| f.message.as_str())
             .collect();
-        assert!(
-            matches!(told[..], [one] if one.contains(needs)),
-            "{text}: {found:?}"
-        );
+        assert_eq!(messages.len(), 1, "{text}: {findings:?}");
+        assert!(messages[0].contains(needs), "{text}: {findings:?}");
     }
-    // The rest of the plugin is still checked.
+}
+
+#[test]
+fn a_plugin_that_needs_a_file_of_the_node_is_still_checked() {
     let text = "local f = assert(io.open('/x')) return { PRIORITY = 'high', VERSION = '1' }";
-    let found = lint("3.9", &[("handler.lua", text), ("schema.lua", SCHEMA)]);
+    let findings = lint("3.9", &[("handler.lua", text), ("schema.lua", SCHEMA)]);
     assert!(
-        found.iter().any(|f| f.3.starts_with("PRIORITY is")),
-        "{found:?}"
+        findings
+            .iter()
+            .any(|f| f.message.starts_with("PRIORITY is")),
+        "{findings:?}"
     );
 }
 
 #[test]
-fn plugins_that_extend_base_plugin() {
+fn base_plugin_can_be_extended_only_before_kong_3() {
     let class = "local Base = require 'kong.plugins.base_plugin' local H = Base:extend()\n\
         function H:new() H.super.new(self, 'p') end function H:access(conf) H.super.access(self) end\n\
         H.PRIORITY = 1000 return H";
-    assert_eq!(handler("3.9", class), ["BASE_PLUGIN_GONE"]);
-    assert_eq!(handler("2.8", class), [""; 0]);
-    assert_eq!(handler("0.14", class), [""; 0]);
-    let either = "local ok, Base = pcall(require, 'kong.plugins.base_plugin')\n\
+    assert_eq!(handler_errors("3.9", class), ["BASE_PLUGIN_GONE"]);
+    assert_eq!(handler_errors("2.8", class), NONE);
+    assert_eq!(handler_errors("0.14", class), NONE);
+
+    let with_fallback = "local ok, Base = pcall(require, 'kong.plugins.base_plugin')\n\
         local H = ok and Base:extend() or {} H.PRIORITY, H.VERSION = 1, '1.0' return H";
-    assert_eq!(handler("3.9", either), [""; 0]);
-    assert_eq!(handler("2.8", either), [""; 0]);
-    let throws = "local H = require('kong.plugins.base_plugin'):extend() function H:new() error('x') end return H";
-    assert_eq!(handler("2.8", throws), ["LOAD_ERROR"]);
+    assert_eq!(handler_errors("3.9", with_fallback), NONE);
+    assert_eq!(handler_errors("2.8", with_fallback), NONE);
+
+    let throwing_constructor = "local H = require('kong.plugins.base_plugin'):extend() function H:new() error('x') end return H";
+    assert_eq!(handler_errors("2.8", throwing_constructor), ["LOAD_ERROR"]);
 }
 
 #[test]
@@ -314,8 +323,8 @@ fn modules_of_kong_work_and_foreign_ones_are_simulated() {
         return { PRIORITY = 7001, VERSION = "1.0.0" }
     "#;
     assert_eq!(
-        handler("3.9", text),
-        [""; 0],
+        handler_errors("3.9", text),
+        NONE,
         "{:?}",
         lint("3.9", &[("handler.lua", text), ("schema.lua", SCHEMA)])
     );
@@ -323,6 +332,7 @@ fn modules_of_kong_work_and_foreign_ones_are_simulated() {
 
 #[test]
 fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
+    // Kong 3.8 replaced the module OLD by NEW.
     for (text, expected) in [
         ("require OLD", "MODULE_NOT_FOUND"),
         ("local function f() return require OLD end", "MODULE_GONE"),
@@ -369,7 +379,7 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
         } else {
             ""
         };
-        let found = |kong| {
+        let codes_for = |kong| {
             let all = lint(
                 kong,
                 &[
@@ -379,15 +389,12 @@ fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
                 ],
             );
             all.into_iter()
-                .filter(|f| f.3.contains("kong.tracing."))
-                .map(|f| f.0)
+                .filter(|f| f.message.contains("kong.tracing."))
+                .map(|f| f.rule.to_string())
                 .collect::<String>()
         };
-        assert_eq!(
-            (found("3.4").as_str(), found("3.9").as_str()),
-            ("", expected),
-            "{text}"
-        );
+        assert_eq!(codes_for("3.4"), "", "{text}");
+        assert_eq!(codes_for("3.9"), expected, "{text}");
     }
 }
 
@@ -400,11 +407,12 @@ fn newer_modules_are_missing_in_older_versions() {
         ("local log = kong.telemetry.log", "3.7", "3.8", "LOAD_ERROR"),
     ] {
         let text = format!("{text} return {{ PRIORITY = 7001, VERSION = '1.0.0' }}");
-        let found = |kong| {
+        let is_reported = |kong| {
             let all = lint(kong, &[("handler.lua", &text), ("schema.lua", SCHEMA)]);
-            all.iter().any(|f| f.0 == rule)
+            all.iter().any(|f| f.rule.as_str() == rule)
         };
-        assert_eq!((found(before), found(since)), (true, false), "{text}");
+        assert!(is_reported(before), "{text}");
+        assert!(!is_reported(since), "{text}");
     }
 }
 
@@ -425,7 +433,7 @@ fn plugins_cannot_reach_the_machine() {
         "local s = ('x'):rep(1e9)",
         "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1024) .. i end",
     ] {
-        let found = lint(
+        let findings = lint(
             "3.9",
             &[
                 ("handler.lua", &format!("{text} return {HANDLER:?}")),
@@ -433,24 +441,28 @@ fn plugins_cannot_reach_the_machine() {
             ],
         );
         assert!(
-            found.iter().any(|f| f.0.starts_with("LOAD_")),
-            "{text}: {found:?}"
+            findings
+                .iter()
+                .any(|f| f.rule.as_str().starts_with("LOAD_")),
+            "{text}: {findings:?}"
         );
         assert!(
-            !found.iter().any(|f| f.3.contains("escaped")),
-            "{text}: {found:?}"
+            !findings.iter().any(|f| f.message.contains("escaped")),
+            "{text}: {findings:?}"
         );
     }
 }
 
-#[test]
-fn schemas() {
-    let config = |fields: &str| {
-        format!(
-            "local typedefs = require 'kong.db.schema.typedefs' return {{ name = 'p', fields = {{ {{ consumer = typedefs.no_consumer }}, \
+/// A schema whose `schema_with_config` has these fields.
+fn schema_with_config(fields: &str) -> String {
+    format!(
+        "local typedefs = require 'kong.db.schema.typedefs' return {{ name = 'p', fields = {{ {{ consumer = typedefs.no_consumer }}, \
                  {{ protocols = typedefs.protocols_http }}, {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
-        )
-    };
+    )
+}
+
+#[test]
+fn valid_config_fields_are_accepted() {
     for fields in [
         "",
         "{ a = { type = 'string', required = true, default = 'x', len_min = 0 } }",
@@ -463,8 +475,16 @@ fn schemas() {
         "{ a = { type = 'set', elements = { type = 'integer' } } }",
         "{ a = { type = 'string', referenceable = true, encrypted = true, description = 'ten letters or more' } }",
     ] {
-        assert_eq!(schema("3.9", &config(fields)), [""; 0], "{fields}");
+        assert_eq!(
+            schema_errors("3.9", &schema_with_config(fields)),
+            NONE,
+            "{fields}"
+        );
     }
+}
+
+#[test]
+fn invalid_config_fields_are_errors() {
     for fields in [
         "a = { type = 'string' }",
         "{ a = { type = 'string' }, b = { type = 'string' } }",
@@ -489,11 +509,15 @@ fn schemas() {
         "{ a = { type = 'string', err = '' } }",
     ] {
         assert_eq!(
-            schema("3.9", &config(fields)),
+            schema_errors("3.9", &schema_with_config(fields)),
             ["SCHEMA_INVALID"],
             "{fields}"
         );
     }
+}
+
+#[test]
+fn a_schema_must_have_the_form_that_its_kong_accepts() {
     for (kong, text, expected) in [
         (
             "3.9",
@@ -568,17 +592,16 @@ fn schemas() {
             "",
         ),
     ] {
-        let expected: &[&str] = if expected.is_empty() {
-            &[]
-        } else {
-            &[expected]
-        };
-        assert_eq!(schema(kong, text), expected, "{kong}: {text}");
+        assert_eq!(
+            schema_errors(kong, text),
+            as_list(expected),
+            "{kong}: {text}"
+        );
     }
 }
 
 #[test]
-fn entities_migrations_and_the_admin_api() {
+fn daos_and_api_get_the_error_that_their_kong_would_report() {
     let entity = "{ name = 'things', primary_key = { 'id' }, fields = { { id = { type = 'string', uuid = true, auto = true } }, \
         { consumer = { type = 'foreign', reference = 'consumers' } } } }";
     for (kong, file, text, expected) in [
@@ -645,17 +668,16 @@ fn entities_migrations_and_the_admin_api() {
             ("schema.lua", SCHEMA),
             (file, text.as_str()),
         ];
-        let expected: &[&str] = if expected.is_empty() {
-            &[]
-        } else {
-            &[expected]
-        };
         assert_eq!(
-            codes(kong, &files, Severity::Error),
-            expected,
+            lint_codes(kong, &files, Severity::Error),
+            as_list(expected),
             "{kong} {file}: {text}"
         );
     }
+}
+
+#[test]
+fn invalid_migrations_are_only_warnings() {
     for (kong, step, expected) in [
         ("3.9", "return { postgres = { up = 'select 1' } }", ""),
         (
@@ -687,26 +709,21 @@ fn entities_migrations_and_the_admin_api() {
             ("migrations/init.lua", "return { '000_base' }"),
             ("migrations/000_base.lua", step),
         ];
-        let expected: &[&str] = if expected.is_empty() {
-            &[]
-        } else {
-            &[expected]
-        };
         assert_eq!(
-            codes(kong, &files, Severity::Warning),
-            expected,
+            lint_codes(kong, &files, Severity::Warning),
+            as_list(expected),
             "{kong}: {step}"
         );
         assert_eq!(
-            codes(kong, &files, Severity::Error),
-            [""; 0],
+            lint_codes(kong, &files, Severity::Error),
+            NONE,
             "Kong loads it without a database: {step}"
         );
     }
 }
 
 #[test]
-fn the_source_text_is_scanned() {
+fn the_scan_reports_each_problem_at_its_file_and_line() {
     let text = r#"
         local H = { PRIORITY = 900, VERSION = "1.0.0" }
         function H:access(conf)
@@ -731,13 +748,7 @@ fn the_source_text_is_scanned() {
         ("there.lua", "return {"),
         ("unused.lua", "return {"),
     ];
-    let found = lint("3.9", &files);
-    let at = |rule: &str| {
-        found
-            .iter()
-            .find(|f| f.0 == rule)
-            .map(|f| (f.1.rsplit('/').next().unwrap_or("").to_owned(), f.2))
-    };
+    let findings = lint("3.9", &files);
     for (rule, file, line) in [
         ("MODULE_NOT_PACKAGED", "handler.lua", 4),
         ("SYNTAX_ERROR", "there.lua", 1),
@@ -754,18 +765,19 @@ fn the_source_text_is_scanned() {
         ("GLOBAL_WRITTEN", "handler.lua", 15),
         ("PRIORITY_TAKEN", "handler.lua", 0),
     ] {
-        assert_eq!(
-            at(rule),
-            Some((file.to_owned(), line)),
-            "{rule}: {found:#?}"
-        );
+        let finding = findings
+            .iter()
+            .find(|f| f.rule.as_str() == rule)
+            .unwrap_or_else(|| panic!("{rule}: {findings:#?}"));
+        assert_eq!(finding.file.rsplit('/').next(), Some(file), "{finding:?}");
+        assert_eq!(finding.line, line, "{finding:?}");
     }
 }
 
 /// OpenResty's LuaJIT accepts parts of Lua 5.2, but not what LuaJIT got later.
 #[test]
 fn the_grammar_is_that_of_openresty() {
-    for (text, fine) in [
+    for (text, is_valid) in [
         ("for _ = 1, 2 do break local x end", true),
         ("local a; ;; local b", true),
         ("goto done ::done::", true),
@@ -792,8 +804,12 @@ fn the_grammar_is_that_of_openresty() {
     ] {
         let handler = format!("{text}\n{HANDLER}");
         let files = [("handler.lua", handler.as_str()), ("schema.lua", SCHEMA)];
-        let expected: &[&str] = if fine { &[] } else { &["SYNTAX_ERROR"] };
-        assert_eq!(codes("3.9", &files, Severity::Error), expected, "{text}");
+        let expected: &[&str] = if is_valid { &[] } else { &["SYNTAX_ERROR"] };
+        assert_eq!(
+            lint_codes("3.9", &files, Severity::Error),
+            expected,
+            "{text}"
+        );
     }
 }
 
@@ -817,12 +833,10 @@ fn any_input_gives_known_findings() {
             ("migrations/init.lua", text),
         ];
         for kong in ["0.14", "2.8", "3.9"] {
-            let found = lint(kong, &files);
+            let findings = lint(kong, &files);
             assert!(
-                found
-                    .iter()
-                    .all(|f| rules::find(&Code::parse(&f.0)).is_some()),
-                "{text:?}: {found:?}"
+                findings.iter().all(|f| rules::find(&f.rule).is_some()),
+                "{text:?}: {findings:?}"
             );
         }
     }
@@ -830,7 +844,7 @@ fn any_input_gives_known_findings() {
 
 #[test]
 fn undeclared_dictionaries_are_reported() {
-    for (kong, name, told) in [
+    for (kong, name, is_reported) in [
         ("3.9", "my_cache", true),
         ("3.9", "declared", false),
         ("3.9", "kong_db_cache", false),
@@ -842,15 +856,15 @@ fn undeclared_dictionaries_are_reported() {
         );
         let files = [("handler.lua", text.as_str()), ("schema.lua", SCHEMA)];
         assert_eq!(
-            handler(kong, &text),
-            [""; 0],
+            handler_errors(kong, &text),
+            NONE,
             "{kong} {name}: the node decides"
         );
-        let found = codes(kong, &files, Severity::Warning);
+        let findings = lint_codes(kong, &files, Severity::Warning);
         assert_eq!(
-            found.contains(&"SHARED_DICT_UNDECLARED".to_owned()),
-            told,
-            "{kong} {name}: {found:?}"
+            findings.contains(&"SHARED_DICT_UNDECLARED".to_owned()),
+            is_reported,
+            "{kong} {name}: {findings:?}"
         );
     }
 }

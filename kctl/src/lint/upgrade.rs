@@ -1,7 +1,9 @@
 //! Checks whether an installed release would work on another version of Kong.
 //!
-//! The linter runs for both versions, and the difference counts. What only the other version lacks or takes is an error,
-//! even if Kong would start. An error for both versions is the linter's own limit, because the release does run.
+//! The linter runs for the current and for the target version, and the findings are compared:
+//!
+//! - A module that only the target lacks, or has itself, is an error, even if Kong would start.
+//! - An error for both versions becomes a warning. The release does run, so the linter is wrong.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 
-use super::report::{Finding, LintReport, Verdict, judge};
+use super::check::check_package;
+use super::report::{Finding, LintReport, Verdict};
 use super::rules::{Policy, Severity};
 use super::target::KongTarget;
 
@@ -21,41 +24,47 @@ pub struct UpgradeCheck<'a> {
 }
 
 impl UpgradeCheck<'_> {
-    /// The report for a release. `running`: another version that runs it. `group`: the releases that Kong loads with it.
+    /// The report for a release. `current_kong`: another version that runs it. `group`: the releases that Kong loads with it.
     ///
     /// # Errors
     /// Those of starting a process.
-    pub fn release(
+    pub fn check_release(
         self,
         package: &Package,
-        running: Option<KongTarget>,
+        current_kong: Option<KongTarget>,
         group: &[&Package],
     ) -> std::io::Result<LintReport> {
-        let borrowed = borrowed(package, group);
-        let mut whole = package.clone();
-        whole.extras.extend(borrowed.iter().cloned());
-        let loaded = LoadedPackage::from(whole);
-        let before = running
-            .map(|kong| judge(&loaded, &kong.into(), self.policies))
+        let borrowed_files = find_borrowed_files(package, group);
+        let mut complete_package = package.clone();
+        complete_package
+            .extras
+            .extend(borrowed_files.iter().cloned());
+        let loaded = LoadedPackage::from(complete_package);
+        let current_report = current_kong
+            .map(|kong| check_package(&loaded, &kong.into(), self.policies))
             .transpose()?;
-        let mut report = judge(&loaded, &self.target.into(), self.policies)?;
+        let mut report = check_package(&loaded, &self.target.into(), self.policies)?;
 
-        let is_borrowed =
-            |finding: &Finding| borrowed.iter().any(|file| file.entry.path == finding.file);
+        // A module of another release is reported with that release.
+        let is_borrowed = |finding: &Finding| {
+            borrowed_files
+                .iter()
+                .any(|file| file.entry.path == finding.file)
+        };
         let mut findings = std::mem::take(&mut report.findings);
         findings.retain(|finding| finding.rule != Code::MODULE_TAKEN || !is_borrowed(finding));
-        findings
-            .iter_mut()
-            .for_each(|finding| self.weigh(finding, before.as_ref()));
-        findings.extend(self.bundled(&package.plugin));
-        findings.extend(self.unknown_version());
+        for finding in &mut findings {
+            self.adjust_severity(finding, current_report.as_ref());
+        }
+        findings.extend(self.check_name_is_free(&package.plugin));
+        findings.extend(self.check_version_is_known());
 
         report.digest = package.digest().to_string();
         Ok(report.with_findings(findings))
     }
 
     /// The report for a plugin whose files the cluster does not have. `why` and `help` become its warning.
-    pub fn unchecked(
+    pub fn report_unchecked(
         self,
         plugin: &PluginName,
         version: &str,
@@ -63,7 +72,11 @@ impl UpgradeCheck<'_> {
         help: String,
     ) -> LintReport {
         let warning = Finding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
-        let findings = self.bundled(plugin).into_iter().chain([warning]).collect();
+        let findings = self
+            .check_name_is_free(plugin)
+            .into_iter()
+            .chain([warning])
+            .collect();
         let report = LintReport::new(plugin.as_str(), version, self.target).with_findings(findings);
         LintReport {
             verdict: if report.errors > 0 {
@@ -76,7 +89,7 @@ impl UpgradeCheck<'_> {
     }
 
     /// Sets the severity of a finding by whether the running version has it too. A policy for its rule wins.
-    fn weigh(self, finding: &mut Finding, before: Option<&LintReport>) {
+    fn adjust_severity(self, finding: &mut Finding, current_report: Option<&LintReport>) {
         if self
             .policies
             .iter()
@@ -84,40 +97,23 @@ impl UpgradeCheck<'_> {
         {
             return;
         }
-        let message = finding
-            .message
-            .replace(&format!("Kong {}", self.target), "");
-        let has_it = |before: &LintReport| {
-            let kong = format!("Kong {}", before.kong);
-            let alike = |old: &&Finding| old.rule == finding.rule && old.file == finding.file;
-            before
-                .findings
-                .iter()
-                .filter(alike)
-                .any(|old| old.message.replace(&kong, "") == message)
-        };
 
-        if let Some(before) = before.filter(|before| has_it(before)) {
+        if let Some(current_report) = current_report
+            && self.has_same_finding(current_report, finding)
+        {
             if finding.severity == Severity::Error {
-                let message = format!(
+                finding.message = format!(
                     "{}; the linter says so for Kong {} too, which runs the plugin",
-                    finding.message, before.kong
+                    finding.message, current_report.kong
                 );
-                let help = TRY_IT.to_owned();
-                let rule = Code::LOAD_UNCERTAIN;
-                let severity = Severity::Warning;
-                *finding = Finding {
-                    rule,
-                    severity,
-                    message,
-                    help,
-                    ..finding.clone()
-                };
+                finding.help = TRY_ONE_NODE_HELP.to_owned();
+                finding.rule = Code::LOAD_UNCERTAIN;
+                finding.severity = Severity::Warning;
             }
             return;
         }
 
-        match (before, &finding.rule) {
+        match (current_report, &finding.rule) {
             (_, Code::MODULE_GONE)
             | (Some(_), Code::DEPENDENCY | Code::MODULE_TAKEN | Code::MIGRATIONS_INVALID) => {
                 finding.severity = Severity::Error;
@@ -129,18 +125,31 @@ impl UpgradeCheck<'_> {
         }
     }
 
-    fn bundled(self, plugin: &PluginName) -> Option<Finding> {
-        let taken = self.target.allows(plugin).err()?;
+    /// Compares the findings without the version of Kong that their messages name.
+    fn has_same_finding(self, current_report: &LintReport, finding: &Finding) -> bool {
+        let message = finding
+            .message
+            .replace(&format!("Kong {}", self.target), "");
+        let current_kong = format!("Kong {}", current_report.kong);
+        current_report.findings.iter().any(|old| {
+            old.rule == finding.rule
+                && old.file == finding.file
+                && old.message.replace(&current_kong, "") == message
+        })
+    }
+
+    fn check_name_is_free(self, plugin: &PluginName) -> Option<Finding> {
+        let fault = self.target.ensure_not_bundled(plugin).err()?;
         let help = "before the upgrade, install the plugin under another name, move its configurations and remove it";
         Some(Finding::of_plugin(
-            taken.code,
+            fault.code,
             Severity::Error,
-            taken.message,
+            fault.message,
             help.to_owned(),
         ))
     }
 
-    fn unknown_version(self) -> Option<Finding> {
+    fn check_version_is_known(self) -> Option<Finding> {
         let target = self.target;
         let newest = KongTarget::default();
         let message = format!("kctl knows Kong only up to {newest}, not what {target} changed");
@@ -149,44 +158,48 @@ impl UpgradeCheck<'_> {
                 Code::LOAD_UNCERTAIN,
                 Severity::Warning,
                 message,
-                TRY_IT.to_owned(),
+                TRY_ONE_NODE_HELP.to_owned(),
             )
         })
     }
 }
 
-const TRY_IT: &str = "upgrade Kong on one node first, and see kctl status before you restart it";
+const TRY_ONE_NODE_HELP: &str =
+    "upgrade Kong on one node first, and see kctl status before you restart it";
 
 /// The files of other releases that `package` requires, directly or not. All plugins of a Kong share their modules.
-fn borrowed(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
+fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
     let others = group.iter().filter(|other| other.plugin != package.plugin);
     let files =
         others.flat_map(|other| other.placed().zip(other.files.iter().chain(&other.extras)));
-    let mut offered: BTreeMap<String, &PackagedFile> =
+    let mut available_files: BTreeMap<String, &PackagedFile> =
         files.map(|((path, _), file)| (path, file)).collect();
-    let mut todo = Vec::new();
+    let mut pending_sources = Vec::new();
     for (path, bytes) in package.placed() {
-        offered.remove(&path);
-        todo.push(bytes);
+        available_files.remove(&path);
+        pending_sources.push(bytes);
     }
 
-    let mut found = Vec::new();
-    while let Some(source) = todo.pop() {
+    let mut borrowed_files = Vec::new();
+    while let Some(source) = pending_sources.pop() {
         for module in Scan::of(source).modules() {
             let path = module.replace('.', "/");
-            let ways = [format!("{path}.lua"), format!("{path}/init.lua")];
-            if let Some((path, file)) = ways.iter().find_map(|way| offered.remove_entry(way)) {
-                todo.push(&file.bytes);
+            let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
+            if let Some((path, file)) = paths
+                .iter()
+                .find_map(|path| available_files.remove_entry(path))
+            {
+                pending_sources.push(&file.bytes);
                 let entry = FileEntry {
                     path,
                     ..file.entry.clone()
                 };
-                found.push(PackagedFile {
+                borrowed_files.push(PackagedFile {
                     entry,
                     bytes: file.bytes.clone(),
                 });
             }
         }
     }
-    found
+    borrowed_files
 }

@@ -191,7 +191,8 @@ async fn generate_config(
     let certificate_subject = Keys::new(identity::stored(&config)?)?
         .holder()
         .map(|holder| holder.subject);
-    if identity::has_store(&config) || (certificate_subject.is_some() && join.is_none()) {
+    if identity::has_store(&config) || (certificate_subject.is_some() && members_to_join.is_none())
+    {
         let data_dir = config.data_dir.display();
         let hint = format!("restore that file; or, to start over, delete {data_dir}");
         return Err(conflict_error(

@@ -243,7 +243,7 @@ fn describe_change(change: &ConfigChange) -> String {
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
-fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcome {
+pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcome {
     let is_for_scripts = !matches!(
         ctx.printer.format,
         Format::Table | Format::Wide | Format::Name

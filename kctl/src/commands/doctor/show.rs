@@ -22,7 +22,7 @@ fn render_finding(finding: &Finding) -> String {
         .map(|node| format!("{node}: "))
         .unwrap_or_default();
     let mut out = format!(
-        "{mark} {:<COLUMN$}  {}\n",
+        "{mark} {:<CODE_COLUMN$}  {}\n",
         format!("{node}{}", finding.message),
         finding.code
     );

@@ -104,7 +104,7 @@ fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
 }
 
 fn render_row(entry: &Entry) -> String {
-    let level = lint::level(&entry.code)
+    let level = lint::default_level(&entry.code)
         .map(|level| format!(" {level} |"))
         .unwrap_or_default();
     format!(

@@ -57,9 +57,9 @@ pub async fn run(
         .collect();
 
     match printer.format {
-        Format::Sarif => printer.text(&format!("{:#}\n", lint::sarif(&reports)))?,
+        Format::Sarif => printer.text(&format!("{:#}\n", lint::render_sarif(&reports)))?,
         Format::Table | Format::Wide => {
-            printer.text(&lint::human(
+            printer.text(&lint::render_text(
                 &reports,
                 args.notes || printer.format == Format::Wide,
             ))?;
@@ -113,14 +113,14 @@ impl SourceLinter<'_> {
     }
 
     fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
-        let report = lint::judge(&loaded, &self.kong.into(), self.policy)?;
-        Ok(match self.kong.allows(&loaded.package.plugin) {
+        let report = lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+        Ok(match self.kong.ensure_not_bundled(&loaded.package.plugin) {
             Ok(()) => LintedPlugin {
                 report,
                 package: Some(loaded.package),
             },
             Err(fault) => LintedPlugin {
-                report: LintReport::unpacked(&fault, report),
+                report: LintReport::with_pack_error(&fault, report),
                 package: None,
             },
         })
@@ -137,10 +137,10 @@ impl SourceLinter<'_> {
         };
         let report = match pack(self.source, &without_rockspec) {
             Ok(loaded) if fault.code.is_about(Topic::Rockspec) => {
-                let report = lint::judge(&loaded, &self.kong.into(), self.policy)?;
-                LintReport::unpacked(fault, report)
+                let report = lint::check_package(&loaded, &self.kong.into(), self.policy)?;
+                LintReport::with_pack_error(fault, report)
             }
-            _ => LintReport::refused(fault, name, self.kong),
+            _ => LintReport::from_pack_error(fault, name, self.kong),
         };
         Ok(LintedPlugin {
             report,

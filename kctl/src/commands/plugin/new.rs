@@ -53,7 +53,7 @@ struct NewPluginOutput {
 pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let name = PluginName::parse(&args.name)?;
     KongTarget::default()
-        .allows(&name)
+        .ensure_not_bundled(&name)
         .map_err(|e| e.hint("give the plugin another name"))?;
     let root = args
         .directory

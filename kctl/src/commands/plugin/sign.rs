@@ -80,9 +80,9 @@ fn read_secret_key(path: &Path) -> Result<SecretKey, Fault> {
     }
 
     let read = || SecretKeyBox::from_string(&text);
-    let plain = read_signature().and_then(SecretKeyBox::into_unencrypted_secret_key);
+    let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
     plain
-        .or_else(|_| read_signature()?.into_secret_key(std::env::var(PASSWORD_VARIABLE).ok()))
+        .or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD_VARIABLE).ok()))
         .map_err(|e| {
             signing_error(path.display(), e).hint(format!(
                 "name a secret key of minisign; {PASSWORD_VARIABLE} can hold its password"

@@ -170,9 +170,9 @@ pub fn lint_for_kongs(
 
     let mut reports = Vec::new();
     for kong in kongs {
-        KongTarget::from(kong).allows(&loaded.package.plugin)?;
-        let report = lint::judge(loaded, kong, &args.policy)?;
-        let Some(error) = report.error() else {
+        KongTarget::from(kong).ensure_not_bundled(&loaded.package.plugin)?;
+        let report = lint::check_package(loaded, kong, &args.policy)?;
+        let Some(error) = report.first_error() else {
             eprintln!("✔ lint       {}", report.summary());
             reports.push(report);
             continue;

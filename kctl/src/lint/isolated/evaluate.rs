@@ -7,16 +7,18 @@ use mlua::{Lua, StdLib, Table, Value as LuaValue};
 use super::vm;
 
 /// A rockspec assigns some strings; the longest have a few thousand instructions.
-const INSTRUCTIONS: u64 = 5_000_000;
+const MAX_INSTRUCTIONS: u64 = 5_000_000;
 /// Values of a rockspec, nested ones counted too.
-const MOST_VALUES: usize = 20_000;
-const MOST_DEPTH: usize = 16;
+const MAX_VALUES: usize = 20_000;
+const MAX_DEPTH: usize = 16;
 /// Bytes of one string.
-const MOST_TEXT: usize = 1 << 20;
+const MAX_STRING_BYTES: usize = 1 << 20;
 
+/// Returns the globals that the rockspec assigns, and the undefined names that it reads.
+///
 /// # Errors
 /// (code, sentence): `ROCKSPEC_INVALID` or `ROCKSPEC_ENDLESS`.
-pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, String)> {
+pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, String)> {
     let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
@@ -24,15 +26,15 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     let (lua, budget) = vm::new(StdLib::STRING).map_err(internal)?;
     let chunk = vm::compile(&lua, source, &format!("={name}")).map_err(invalid)?;
     let undefined = lua.create_table().map_err(internal)?;
-    let globals = surroundings(&lua, &undefined).map_err(internal)?;
+    let globals = create_environment(&lua, &undefined).map_err(internal)?;
     chunk.set_environment(globals.clone()).map_err(internal)?;
 
-    budget.renew(INSTRUCTIONS);
-    let ran = chunk.call::<()>(());
-    if budget.spent() {
+    budget.renew(MAX_INSTRUCTIONS);
+    let outcome = chunk.call::<()>(());
+    if budget.is_spent() {
         return Err(endless("running it does not come to an end"));
     }
-    match ran {
+    match outcome {
         Ok(()) => {}
         Err(mlua::Error::MemoryError(_)) => {
             return Err(endless("running it takes too much memory"));
@@ -41,30 +43,30 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     }
 
     let mut count = 0;
-    let mut found = RockspecGlobals::default();
+    let mut result = RockspecGlobals::default();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
         let (key, value) = entry.map_err(internal)?;
-        let value =
-            plain(&value, 0, &mut count).ok_or_else(|| endless("its values are too large"))?;
+        let value = convert_value(&value, 0, &mut count)
+            .ok_or_else(|| endless("its values are too large"))?;
         if let LuaValue::String(key) = key {
-            found.globals.push((key.to_string_lossy(), value));
+            result.globals.push((key.to_string_lossy(), value));
         }
     }
-    found.globals.sort_by(|a, b| a.0.cmp(&b.0));
+    result.globals.sort_by(|a, b| a.0.cmp(&b.0));
 
     for entry in undefined.pairs::<mlua::LuaString, bool>() {
-        found
+        result
             .undefined
             .push(entry.map_err(internal)?.0.to_string_lossy());
     }
-    found.undefined.sort();
-    found.undefined.truncate(MOST_VALUES);
-    Ok(found)
+    result.undefined.sort();
+    result.undefined.truncate(MAX_VALUES);
+    Ok(result)
 }
 
 /// Creates an empty table of globals that records in `undefined` which missing names were read.
-fn surroundings(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
-    let remember = lua.create_function({
+fn create_environment(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
+    let record_name = lua.create_function({
         let undefined = undefined.clone();
         move |_, (_, key): (LuaValue, LuaValue)| {
             if let LuaValue::String(key) = key {
@@ -74,21 +76,22 @@ fn surroundings(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
         }
     })?;
     let meta = lua.create_table()?;
-    meta.raw_set("__index", remember)?;
+    meta.raw_set("__index", record_name)?;
     meta.raw_set("__metatable", false)?;
     let globals = lua.create_table()?;
     globals.set_metatable(Some(meta))?;
     Ok(globals)
 }
 
-/// Converts a value. `None` if it is too large or contains itself.
-fn plain(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
+/// Copies a value out of Lua, and adds its size to `count`. `None` if it is too large or contains
+/// itself.
+fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
     *count += 1;
-    if depth > MOST_DEPTH || *count > MOST_VALUES {
+    if depth > MAX_DEPTH || *count > MAX_VALUES {
         return None;
     }
     Some(match value {
-        LuaValue::String(text) if text.as_bytes().len() > MOST_TEXT => return None,
+        LuaValue::String(text) if text.as_bytes().len() > MAX_STRING_BYTES => return None,
         LuaValue::String(text) => Value::Text(text.to_string_lossy()),
         LuaValue::Integer(n) => Value::Number(*n as f64),
         LuaValue::Number(n) => Value::Number(*n),
@@ -103,7 +106,7 @@ fn plain(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
                     LuaValue::String(text) => Key::Name(text.to_string_lossy()),
                     other => Key::Name(other.type_name().to_owned()),
                 };
-                entries.push((key, plain(&value, depth + 1, count)?));
+                entries.push((key, convert_value(&value, depth + 1, count)?));
             }
             // Lua's order of named fields is random; sorting makes the result the same every time.
             entries.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -132,21 +135,24 @@ mod tests {
             version = ("1.0.0-%d"):format(1)
             build = { modules = { ["kong.plugins." .. name .. ".handler"] = "h.lua", "listed" }, n = 1, yes = true }
         "#;
-        let found = rockspec("x.rockspec", source).unwrap();
+        let result = evaluate_rockspec("x.rockspec", source).unwrap();
         assert_eq!(
-            found.get("package").and_then(Value::text),
+            result.get("package").and_then(Value::text),
             Some("kong-plugin-x")
         );
-        assert_eq!(found.get("version").and_then(Value::text), Some("1.0.0-1"));
-        let modules = found.get("build").and_then(|b| b.get("modules")).unwrap();
+        assert_eq!(result.get("version").and_then(Value::text), Some("1.0.0-1"));
+        let modules = result.get("build").and_then(|b| b.get("modules")).unwrap();
         let first = (Key::Index(1), Value::Text("listed".into()));
         assert_eq!(modules.table().unwrap()[0], first);
         assert_eq!(
             modules.get("kong.plugins.x.handler").and_then(Value::text),
             Some("h.lua")
         );
-        assert_eq!(found.undefined, [""; 0]);
-        assert_eq!(rockspec("x", b"x = os and 1").unwrap().undefined, ["os"]);
+        assert_eq!(result.undefined, [""; 0]);
+        assert_eq!(
+            evaluate_rockspec("x", b"x = os and 1").unwrap().undefined,
+            ["os"]
+        );
     }
 
     #[test]
@@ -166,10 +172,10 @@ mod tests {
             (b"a = {} a.a = a", "ROCKSPEC_ENDLESS"),
             (b"a = ('x'):rep(2e6)", "ROCKSPEC_ENDLESS"),
         ] {
-            let shown = String::from_utf8_lossy(source);
-            let (found, message) = rockspec("x.rockspec", source).unwrap_err();
-            assert_eq!(found, Code::parse(code), "{shown}: {message}");
-            assert!(!message.contains('\n'), "{shown}: {message}");
+            let source_text = String::from_utf8_lossy(source);
+            let (actual_code, message) = evaluate_rockspec("x.rockspec", source).unwrap_err();
+            assert_eq!(actual_code, Code::parse(code), "{source_text}: {message}");
+            assert!(!message.contains('\n'), "{source_text}: {message}");
         }
     }
 }

@@ -5,25 +5,27 @@ use std::io;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 /// Seconds of processor time. Loading takes milliseconds.
-const CPU: u64 = 2;
+const CPU_SECONDS: u64 = 2;
 /// Bytes of memory beyond what the process has when it starts.
-const MEMORY: u64 = 384 << 20;
+const EXTRA_MEMORY_BYTES: u64 = 384 << 20;
+/// The pages that count as used if `/proc` does not tell: 1 GiB with pages of 4 KiB.
+const ASSUMED_PAGES: u64 = 1 << 18;
 
 /// # Errors
 /// Those of the kernel. Without limits, nothing may run.
 pub fn set() -> io::Result<()> {
-    let limit = |what, most: u64| {
+    let limit = |resource, value: u64| {
         setrlimit(
-            what,
+            resource,
             Rlimit {
-                current: Some(most),
-                maximum: Some(most),
+                current: Some(value),
+                maximum: Some(value),
             },
         )
     };
     limit(Resource::Core, 0)?;
-    limit(Resource::Cpu, CPU)?;
-    limit(Resource::As, present() + MEMORY)?;
+    limit(Resource::Cpu, CPU_SECONDS)?;
+    limit(Resource::As, read_address_space_size() + EXTRA_MEMORY_BYTES)?;
     // From here on, the process cannot open a file, socket or pipe, write to a file, or start a process.
     limit(Resource::Fsize, 0)?;
     limit(Resource::Nproc, 0)?;
@@ -33,12 +35,12 @@ pub fn set() -> io::Result<()> {
 }
 
 /// Bytes of address space in use.
-fn present() -> u64 {
+fn read_address_space_size() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = pages
         .split(' ')
         .next()
         .and_then(|n| n.parse().ok())
-        .unwrap_or(1 << 18);
+        .unwrap_or(ASSUMED_PAGES);
     pages * rustix::param::page_size() as u64
 }

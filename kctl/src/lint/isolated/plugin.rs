@@ -3,6 +3,8 @@
 //! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
 //! replaces all other modules with stubs. Part of the simulated Kong is the stand-in's Lua
 //! (`kctl_sandbox::kong::prelude`), so a change there can change lint results.
+//!
+//! The Lua scripts get one table, `host`, through which they read the job and send their results.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,99 +13,115 @@ use std::rc::Rc;
 use kctl_shared::codes::Code;
 use mlua::{FromLuaMulti, Function, Lua, StdLib, Table, Value as LuaValue};
 
-use super::super::job::{ChildMessage, PluginJob, RawFinding};
-use super::super::scan::Sources;
-use super::super::target::KongTarget;
 use super::LineSink;
 use super::vm::{self, Budget};
+use crate::lint::job::{ChildMessage, FileHeader, PluginJob, RawFinding};
+use crate::lint::scan::Sources;
+use crate::lint::target::KongTarget;
 
 /// Limit for each loaded module. Plugins need some thousands.
-const INSTRUCTIONS: u64 = 20_000_000;
+const MAX_INSTRUCTIONS: u64 = 20_000_000;
 
 const BOOT: &str = include_str!("../lua/boot.lua");
 const META: &str = include_str!("../lua/meta.lua");
 const JUDGE: &str = include_str!("../lua/judge.lua");
 const INSPECT: &str = include_str!("../lua/inspect.lua");
 /// The linter's own modules. All others are shared with the stand-in Kong.
-const OWN: [(&str, &str); 4] = [
+const OWN_MODULES: [(&str, &str); 4] = [
     ("checks", include_str!("../lua/checks.lua")),
     ("doubt", include_str!("../lua/doubt.lua")),
     ("libraries", include_str!("../lua/libraries.lua")),
     ("typedefs", include_str!("../lua/typedefs.lua")),
 ];
 
-/// Reports all findings about the plugin.
-pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
-    let sources = Sources::new(job, &files);
-    let needed: BTreeSet<String> = sources.needed().into_iter().map(str::to_owned).collect();
+/// The VM after it has loaded the plugin, with what the scan of the sources wants to know.
+struct LoadedVm {
+    /// The other fields are valid only while this lives.
+    _lua: Lua,
+    /// Returns whether Kong includes a module.
+    kong_includes: Function,
+    /// Its keys are the files whose main chunk ran to its end.
+    executed_files: Table,
+}
 
-    let missing = Rc::new(RefCell::new(BTreeSet::new()));
-    let noted: LineSink = Rc::new({
-        let missing = Rc::clone(&missing);
-        let say = Rc::clone(&say);
+/// Reports all findings about the plugin.
+pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
+    let sources = Sources::new(job, &files);
+    let needed_files: BTreeSet<String> = sources
+        .needed_files()
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
+
+    let missing_modules = Rc::new(RefCell::new(BTreeSet::new()));
+    let loading_sink: LineSink = Rc::new({
+        let missing_modules = Rc::clone(&missing_modules);
+        let sink = Rc::clone(&sink);
         move |mut line| {
-            if let ChildMessage::Found(raw) = &mut line {
-                if raw.rule == Code::SYNTAX_ERROR_UNUSED && needed.contains(&raw.file) {
-                    raw.rule = Code::SYNTAX_ERROR;
-                }
-                if let Some(module) = raw
-                    .message
-                    .strip_prefix("module '")
-                    .and_then(|m| m.split('\'').next())
+            if let ChildMessage::Found(finding) = &mut line {
+                // Loading did not reach this file, but the scan knows that a request would.
+                if finding.rule == Code::SYNTAX_ERROR_UNUSED && needed_files.contains(&finding.file)
                 {
-                    missing.borrow_mut().insert(module.replace('/', "."));
+                    finding.rule = Code::SYNTAX_ERROR;
+                }
+                if let Some(module) = parse_lua_missing_module(&finding.message) {
+                    missing_modules.borrow_mut().insert(module);
                 }
             }
-            say(line);
+            sink(line);
         }
     });
 
-    match run(JUDGE, &sources, job, &files, &noted) {
-        Ok((_lua, listed, ran)) => {
-            let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
-            let ran = |file: &str| ran.contains_key(file).unwrap_or(false);
-            // Loading has already reported these missing modules.
-            let told = |raw: &RawFinding| {
-                matches!(raw.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
-                    && missing
-                        .borrow()
-                        .iter()
-                        .any(|m| raw.message.starts_with(&format!("{m} ")))
-            };
-            sources
-                .findings(&listed, &ran)
-                .into_iter()
-                .filter(|raw| !told(raw))
-                .for_each(|raw| say(ChildMessage::Found(raw)));
+    let vm = match run(JUDGE, &sources, job, &files, &loading_sink) {
+        Ok(vm) => vm,
+        Err(error) => return sink(crash_message(&error)),
+    };
+
+    let kong_includes = |module: &str| vm.kong_includes.call::<bool>(module).unwrap_or(false);
+    let has_run = |file: &str| vm.executed_files.contains_key(file).unwrap_or(false);
+    for finding in sources.collect_findings(&kong_includes, &has_run) {
+        let was_reported_by_loading =
+            matches!(finding.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
+                && finding
+                    .module
+                    .as_ref()
+                    .is_some_and(|module| missing_modules.borrow().contains(module));
+        if !was_reported_by_loading {
+            sink(ChildMessage::Found(finding));
         }
-        Err(e) => say(crashed(&e)),
     }
+}
+
+/// Reads the name from Lua's standard error `module 'NAME' not found`.
+fn parse_lua_missing_module(message: &str) -> Option<String> {
+    let module = message.strip_prefix("module '")?.split('\'').next()?;
+    Some(module.replace('/', "."))
 }
 
 /// Describes the plugin's handler and schema.
-pub fn inspect(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) {
-    if let Err(e) = run(INSPECT, &Sources::new(job, files), job, files, say) {
-        say(crashed(&e));
+pub fn inspect(job: &PluginJob, files: &[Vec<u8>], sink: &LineSink) {
+    if let Err(e) = run(INSPECT, &Sources::new(job, files), job, files, sink) {
+        sink(crash_message(&e));
     }
 }
 
-/// Runs a script that loads the plugin. Returns a function that tells whether Kong includes a module, and the set of files that ran.
+/// Sets up the simulated Kong, and runs `script`, which loads the plugin.
 fn run(
     script: &str,
-    scanned: &Sources<'_>,
+    sources: &Sources<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
-    say: &LineSink,
-) -> mlua::Result<(Lua, Function, Table)> {
+    sink: &LineSink,
+) -> mlua::Result<LoadedVm> {
     let libraries =
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;
     let (lua, budget) = vm::new(libraries)?;
 
     let host = lua.create_table()?;
-    facts(&lua, &host, job)?;
-    sources(&lua, &host, job, files)?;
-    reports(&lua, &host, say, &budget)?;
-    let unconditional = scanned.unconditional();
+    add_facts(&lua, &host, job)?;
+    add_file_access(&lua, &host, job, files)?;
+    add_reporting(&lua, &host, sink, &budget)?;
+    let unconditional = sources.unconditional_requires();
     let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
     host.set("always_requires", lua.create_function(always_requires)?)?;
 
@@ -112,41 +130,52 @@ fn run(
             .set_name(format!("={name}"))
             .into_function()
     };
-    budget.renew(INSTRUCTIONS);
-    let around: Table = chunk(BOOT, "boot")?.call(&host)?;
-    let validators: LuaValue = prelude(&lua, "validators")?.call("validators")?;
-    let version: Table = prelude(&lua, "version")?.call("version")?;
+    budget.renew(MAX_INSTRUCTIONS);
+    let environment: Table = chunk(BOOT, "boot")?.call(&host)?;
+    let validators: LuaValue = load_builtin(&lua, "validators")?.call("validators")?;
+    let version: Table = load_builtin(&lua, "version")?.call("version")?;
     let meta: Table =
-        chunk(META, "meta")?.call((&host, around.get::<Table>("doubt")?, validators))?;
+        chunk(META, "meta")?.call((&host, environment.get::<Table>("doubt")?, validators))?;
 
-    let renewed = Rc::clone(&budget);
+    // Each module of the plugin gets a new budget of instructions.
+    let module_budget = Rc::clone(&budget);
     let loading = move |module: String| {
-        renewed.renew(INSTRUCTIONS);
+        module_budget.renew(MAX_INSTRUCTIONS);
         ChildMessage::Loading(module)
     };
-    host.set("loading", relay(&lua, say, loading)?)?;
+    host.set("loading", create_sender(&lua, sink, loading)?)?;
 
-    let ended = chunk(script, "judge")?.call::<()>((
+    let outcome = chunk(script, "judge")?.call::<()>((
         &host,
-        &around,
+        &environment,
         meta,
         version.get::<Function>("clean")?,
     ));
-    if let Err(e) = ended {
+    if let Err(e) = outcome {
         let message = first_line(&e);
         let rule = if matches!(e, mlua::Error::MemoryError(_)) {
             Code::LOAD_CRASHED
         } else {
             Code::LOAD_UNCERTAIN
         };
-        say(found(rule, "", 0, format!("the linter failed: {message}")));
+        sink(finding_message(
+            rule,
+            "",
+            0,
+            format!("the linter failed: {message}"),
+        ));
     }
 
     budget.renew(u64::MAX);
-    Ok((lua, around.get("listed")?, around.get("ran")?))
+    Ok(LoadedVm {
+        kong_includes: environment.get("listed")?,
+        executed_files: environment.get("ran")?,
+        _lua: lua,
+    })
 }
 
-fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
+/// Tells Lua about the plugin and the version of Kong.
+fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     let kong = lua.create_table()?;
     kong.set("major", job.kong.major)?;
     kong.set("minor", job.kong.minor)?;
@@ -155,6 +184,7 @@ fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     host.set("kong", kong)?;
     host.set("plugin", job.plugin.as_str())?;
     host.set("null", LuaValue::NULL)?;
+
     let lua_files = job
         .files
         .iter()
@@ -186,25 +216,31 @@ fn is_known(job: &PluginJob) -> bool {
     job.known.version.split('.').count() <= 3 && job.kong.number() <= KongTarget::default().number()
 }
 
-fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua::Result<()> {
-    let all: std::collections::HashMap<String, (mlua::LuaString, String)> = job
+/// Lets Lua read and compile the plugin's files and the linter's own.
+fn add_file_access(
+    lua: &Lua,
+    host: &Table,
+    job: &PluginJob,
+    files: &[Vec<u8>],
+) -> mlua::Result<()> {
+    let files_by_key: std::collections::HashMap<String, (mlua::LuaString, String)> = job
         .files
         .iter()
         .zip(files)
-        .map(|(head, bytes)| {
+        .map(|(header, bytes)| {
             Ok((
-                head.key.clone(),
-                (lua.create_string(bytes)?, chunk_name(head)),
+                header.key.clone(),
+                (lua.create_string(bytes)?, chunk_name(header)),
             ))
         })
         .collect::<mlua::Result<_>>()?;
     host.set(
         "file",
-        lua.create_function(move |_, key: String| Ok(all.get(&key).cloned().unzip()))?,
+        lua.create_function(move |_, key: String| Ok(files_by_key.get(&key).cloned().unzip()))?,
     )?;
     host.set(
         "prelude",
-        lua.create_function(|lua, name: String| prelude(lua, &name))?,
+        lua.create_function(|lua, name: String| load_builtin(lua, &name))?,
     )?;
 
     // Lua gets an error as nil and the message.
@@ -215,19 +251,20 @@ fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua:
 }
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
-fn chunk_name(head: &super::super::job::FileHeader) -> String {
-    const MOST: usize = 55;
-    let short = if head.chunk.len() <= MOST {
-        &head.chunk
+fn chunk_name(header: &FileHeader) -> String {
+    const MAX_LENGTH: usize = 55;
+    let short = if header.chunk.len() <= MAX_LENGTH {
+        &header.chunk
     } else {
-        head.key.rsplit('/').next().unwrap_or("")
+        header.key.rsplit('/').next().unwrap_or("")
     };
     format!("@{short}")
 }
 
-fn prelude(lua: &Lua, name: &str) -> mlua::Result<Function> {
+/// Compiles a module of the linter (`own:NAME`) or of the stand-in Kong.
+fn load_builtin(lua: &Lua, name: &str) -> mlua::Result<Function> {
     if let Some(own) = name.strip_prefix("own:") {
-        let (_, text) = OWN
+        let (_, text) = OWN_MODULES
             .iter()
             .find(|(n, _)| *n == own)
             .ok_or_else(|| mlua::Error::runtime("no source"))?;
@@ -238,73 +275,78 @@ fn prelude(lua: &Lua, name: &str) -> mlua::Result<Function> {
     lua.load(text).set_name(chunk).into_function()
 }
 
-fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua::Result<()> {
+/// Gives Lua the functions with which it sends its results.
+fn add_reporting(
+    lua: &Lua,
+    host: &Table,
+    sink: &LineSink,
+    budget: &Rc<Budget>,
+) -> mlua::Result<()> {
     let finding = |(rule, file, line, message): (String, String, u32, mlua::LuaString)| {
-        found(Code::parse(&rule), &file, line, message.to_string_lossy())
+        finding_message(Code::parse(&rule), &file, line, message.to_string_lossy())
     };
-    host.set("found", relay(lua, say, finding)?)?;
+    host.set("found", create_sender(lua, sink, finding)?)?;
 
     let handler =
         |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
-    host.set("handler", relay(lua, say, handler)?)?;
+    host.set("handler", create_sender(lua, sink, handler)?)?;
 
     let inspected = |json: mlua::LuaString| ChildMessage::Inspected(json.to_string_lossy());
-    host.set("inspected", relay(lua, say, inspected)?)?;
+    host.set("inspected", create_sender(lua, sink, inspected)?)?;
 
-    let watched = Rc::clone(budget);
+    let shared_budget = Rc::clone(budget);
     host.set(
         "exhausted",
-        lua.create_function(move |_, ()| Ok(watched.spent()))?,
+        lua.create_function(move |_, ()| Ok(shared_budget.is_spent()))?,
     )?;
 
-    let heard = Rc::clone(say);
+    let needs_sink = Rc::clone(sink);
     host.set(
         "foreign",
         lua.create_function(move |_, (name, optional): (String, bool)| {
             if !optional {
-                heard(ChildMessage::Needs(name));
+                needs_sink(ChildMessage::Needs(name));
             }
             Ok(())
         })?,
     )?;
 
+    // The original `pcall`, taken before boot.lua replaces it.
     let guarded = lua
         .load("local pcall = pcall return function(...) return pcall(...) end")
         .eval::<Function>()?;
     host.set("guarded", guarded)
 }
 
-/// A function for Lua that makes a line of its arguments.
-fn relay<A: FromLuaMulti>(
+/// Creates a Lua function that turns its arguments into a message, and sends that.
+fn create_sender<A: FromLuaMulti>(
     lua: &Lua,
-    say: &LineSink,
+    sink: &LineSink,
     line: impl Fn(A) -> ChildMessage + 'static,
 ) -> mlua::Result<Function> {
-    let say = Rc::clone(say);
+    let sink = Rc::clone(sink);
     lua.create_function(move |_, arguments| {
-        say(line(arguments));
+        sink(line(arguments));
         Ok(())
     })
 }
 
-fn found(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
-    const MOST: usize = 600;
-    let cut: String = message.chars().take(MOST).collect();
+fn finding_message(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
+    const MAX_CHARS: usize = 600;
+    let cut: String = message.chars().take(MAX_CHARS).collect();
     let message = if cut.len() < message.len() {
         format!("{cut}…")
     } else {
         cut
     };
     ChildMessage::Found(RawFinding {
-        rule,
-        file: file.into(),
         line,
-        message,
+        ..RawFinding::new(rule, file, message)
     })
 }
 
-fn crashed(error: &mlua::Error) -> ChildMessage {
-    found(
+fn crash_message(error: &mlua::Error) -> ChildMessage {
+    finding_message(
         Code::LOAD_CRASHED,
         "",
         0,

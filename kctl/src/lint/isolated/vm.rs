@@ -7,26 +7,26 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, VmState};
 
 /// Bytes that Lua may hold.
-const MEMORY: usize = 192 << 20;
+const MAX_MEMORY_BYTES: usize = 192 << 20;
 /// Instructions between two checks of the budget.
-const STEP: u32 = 10_000;
+const CHECK_INTERVAL: u32 = 10_000;
 
 /// Instructions left, and whether they ever ran out.
 #[derive(Debug, Default)]
 pub struct Budget {
     left: Cell<u64>,
-    spent: Cell<bool>,
+    is_spent: Cell<bool>,
 }
 
 impl Budget {
     /// Starts a new part of the work.
     pub fn renew(&self, instructions: u64) {
         self.left.set(instructions);
-        self.spent.set(false);
+        self.is_spent.set(false);
     }
 
-    pub fn spent(&self) -> bool {
-        self.spent.get()
+    pub fn is_spent(&self) -> bool {
+        self.is_spent.get()
     }
 }
 
@@ -40,24 +40,29 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
     loaded.map_or(Ok(()), |loaded| loaded.raw_set("ffi", mlua::Value::Nil))?;
-    match lua.set_memory_limit(MEMORY) {
+
+    match lua.set_memory_limit(MAX_MEMORY_BYTES) {
         // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own. The kernel's limit remains.
         Ok(_) | Err(mlua::Error::MemoryControlNotAvailable) => {}
         Err(error) => return Err(error),
     }
+
     let budget = Rc::new(Budget {
         left: Cell::new(u64::MAX),
-        spent: Cell::new(false),
+        is_spent: Cell::new(false),
     });
-    let watched = Rc::clone(&budget);
+    let hook_budget = Rc::clone(&budget);
     lua.set_global_hook(
-        HookTriggers::new().every_nth_instruction(STEP),
+        HookTriggers::new().every_nth_instruction(CHECK_INTERVAL),
         move |_, _| {
-            let left = watched.left.get().saturating_sub(u64::from(STEP));
-            watched.left.set(left);
+            let left = hook_budget
+                .left
+                .get()
+                .saturating_sub(u64::from(CHECK_INTERVAL));
+            hook_budget.left.set(left);
             if left == 0 {
                 // Code that catches this error is stopped again at the next check, and in the end by the kernel.
-                watched.spent.set(true);
+                hook_budget.is_spent.set(true);
                 return Err(mlua::Error::runtime("it does not come to an end"));
             }
             Ok(VmState::Continue)
@@ -69,13 +74,11 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
 /// Compiles source text, never bytecode; the error is Lua's own sentence.
 pub fn compile(lua: &Lua, source: &[u8], name: &str) -> Result<Function, String> {
     // Skip a first line that begins with `#`, as the interpreter does.
-    let shebang = source.starts_with(b"#").then(|| {
-        source
-            .iter()
-            .position(|b| *b == b'\n')
-            .unwrap_or(source.len())
-    });
-    let source = &source[shebang.unwrap_or(0)..];
+    let mut source = source;
+    if source.starts_with(b"#") {
+        let line_end = source.iter().position(|byte| *byte == b'\n');
+        source = &source[line_end.unwrap_or(source.len())..];
+    }
     lua.load(source)
         .set_mode(ChunkMode::Text)
         .set_name(name)

@@ -1,52 +1,62 @@
-//! The findings that differ between versions of Kong: its modules that are gone, and names that it has taken.
+//! The part of the scan that depends on the version of Kong. A module is *gone* if the plugin
+//! requires it from Kong, but this version lacks it. It is *taken* if the plugin brings it, but this
+//! version has one of the same name.
 
 use std::collections::BTreeSet;
 
 use kctl_package::{KnownKong, Require, Scan, module_name};
 use kctl_shared::codes::Code;
 
-use super::super::job::RawFinding;
-use super::{Sources, plugin_of, raw};
+use super::{Sources, plugin_of};
+use crate::lint::job::RawFinding;
 
 impl Sources<'_> {
     /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a module.
     pub(super) fn is_gone(&self, module: &str) -> bool {
-        let is_kongs = match plugin_of(module) {
+        let belongs_to_kong = match plugin_of(module) {
             Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
             None => module.starts_with("kong."),
         };
-        is_kongs
+        belongs_to_kong
             && !self.job.known.has(module)
-            && self.file(module).is_none()
+            && self.find_file(module).is_none()
             && self.job.beside.iter().all(|(beside, _)| beside != module)
     }
 
     /// Finds requires of modules that this Kong lacks. Skips fallbacks for other versions of Kong.
-    pub(super) fn gone(
+    pub(super) fn find_gone_modules(
         &self,
         reachable: &BTreeSet<&str>,
-        ran: &dyn Fn(&str) -> bool,
+        has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        // Loading has decided whether to take a branch of a main chunk.
-        let is_decided =
-            |file: &str, require: &Require| ran(file) && require.conditional && !require.deferred;
-        let is_taken =
-            |require: &Require| require.module.iter().filter_map(|m| self.file(m)).any(ran);
+        // If the file ran, loading has shown whether this version takes the branch with the require.
+        let was_decided_by_loading = |file: &str, require: &Require| {
+            has_run(file) && require.conditional && !require.deferred
+        };
+        let was_loaded = |require: &Require| {
+            require
+                .module
+                .iter()
+                .filter_map(|m| self.find_file(m))
+                .any(has_run)
+        };
         let needed = self.reachable_by(|file, require| {
-            is_taken(require) || !(require.optional || is_decided(file, require))
+            was_loaded(require) || !(require.optional || was_decided_by_loading(file, require))
         });
         // A computed name may stand for any of the other files.
         let mut requires = needed
             .iter()
             .filter_map(|file| self.scans.get(file))
             .flat_map(|scan| &scan.requires);
-        let is_dynamic = requires.any(|require| require.module.is_none() && !require.optional);
+        let has_computed_require =
+            requires.any(|require| require.module.is_none() && !require.optional);
 
         let kong = self.job.kong;
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         for (file, scan) in &self.scans {
-            let is_needed = needed.contains(file) || is_dynamic && !reachable.contains(file);
-            let mut seen = BTreeSet::new();
+            let is_needed =
+                needed.contains(file) || (has_computed_require && !reachable.contains(file));
+            let mut reported = BTreeSet::new();
             for require in &scan.requires {
                 let Some(module) = require
                     .module
@@ -55,14 +65,16 @@ impl Sources<'_> {
                 else {
                     continue;
                 };
-                let (rule, message) = if self.is_fallback(require, module, scan) {
+                if self.is_fallback(require, module, scan) {
                     continue;
-                } else if require.optional {
+                }
+
+                let (rule, message) = if require.optional {
                     (
                         Code::DEPENDENCY_OPTIONAL,
                         format!("{module} is used if it exists; Kong {kong} does not have it"),
                     )
-                } else if is_decided(file, require) {
+                } else if was_decided_by_loading(file, require) {
                     continue;
                 } else if is_needed {
                     (
@@ -75,12 +87,12 @@ impl Sources<'_> {
                         format!("this file needs {module}, which Kong {kong} does not have"),
                     )
                 };
-                if seen.insert(message.clone()) {
-                    found.push(raw(rule, file, require.line, message));
+                if reported.insert(message.clone()) {
+                    findings.push(RawFinding::of_require(rule, file, require, message));
                 }
             }
         }
-        found
+        findings
     }
 
     /// Whether the file can choose between the module and its replacement in this version.
@@ -91,21 +103,24 @@ impl Sources<'_> {
     }
 
     /// Modules beside the plugin that Kong has too; only the first of each library.
-    pub(super) fn taken(&self) -> Vec<RawFinding> {
+    pub(super) fn find_taken_modules(&self) -> Vec<RawFinding> {
         let kong = self.job.kong;
         let mut libraries = BTreeSet::new();
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         for file in self.scans.keys() {
             let module = module_name(file);
-            let is_kongs = self.job.known.has(&module);
+            let belongs_to_kong = self.job.known.has(&module);
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
-            if is_kongs && !module.starts_with(&self.own()) && libraries.insert(library) {
+            if belongs_to_kong
+                && !module.starts_with(&self.module_prefix())
+                && libraries.insert(library)
+            {
                 let message = format!(
                     "Kong {kong} has {module} too, and would load this copy instead of its own"
                 );
-                found.push(raw(Code::MODULE_TAKEN, file, 0, message));
+                findings.push(RawFinding::new(Code::MODULE_TAKEN, file, message));
             }
         }
-        found
+        findings
     }
 }

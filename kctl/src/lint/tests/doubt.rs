@@ -1,11 +1,13 @@
-//! The linter reports an error only where Kong's verdict is certain.
+//! Checks that the linter reports an error only where Kong would certainly report it too.
+//!
+//! The linter only imitates `ngx`, `kong` and most libraries. If a plugin fails after using such an
+//! imitation, the linter may be at fault, so the finding is the warning `LOAD_UNCERTAIN`.
 
-use super::{HANDLER, SCHEMA, Severity, codes, handler, lint, schema};
+use super::{HANDLER, NONE, SCHEMA, Severity, handler, lint, schema};
 
-const NONE: [&str; 0] = [];
-
+/// The warnings and errors of a handler with a valid schema and `more` files.
 fn warnings(kong: &str, handler: &str, more: &[(&str, &str)]) -> Vec<String> {
-    codes(
+    lint_codes(
         kong,
         &[&[("handler.lua", handler), ("schema.lua", SCHEMA)], more].concat(),
         Severity::Warning,
@@ -13,7 +15,7 @@ fn warnings(kong: &str, handler: &str, more: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn what_follows_from_an_imitation_is_uncertain() {
+fn a_failure_after_using_an_imitation_is_only_a_warning() {
     for text in [
         "assert(require('resty.http')._VERSION == '0.17.2')",
         "if not next(require('kong.constants').PROTOCOLS) then error('none') end",
@@ -39,13 +41,13 @@ fn what_follows_from_an_imitation_is_uncertain() {
         "do return { PRIORITY = 7001, VERSION = require('acme.sdk').version } end",
         "do return require('pl.tablex').update({}, require 'acme.base').x and {} end",
     ] {
-        let found = warnings("3.9", &format!("{text}\n{HANDLER}"), &[]);
+        let findings = warnings("3.9", &format!("{text}\n{HANDLER}"), &[]);
         assert!(
-            found.contains(&"LOAD_UNCERTAIN".to_owned()),
-            "{text}: {found:?}"
+            findings.contains(&"LOAD_UNCERTAIN".to_owned()),
+            "{text}: {findings:?}"
         );
         assert_eq!(
-            handler("3.9", &format!("{text}\n{HANDLER}")),
+            handler_errors("3.9", &format!("{text}\n{HANDLER}")),
             NONE,
             "{text}"
         );
@@ -80,31 +82,36 @@ fn certain_faults_stay_errors_beside_imitations() {
             "MODULE_NOT_FOUND",
         ),
     ] {
-        assert_eq!(handler("3.9", text), [expected], "{text}");
+        assert_eq!(handler_errors("3.9", text), [expected], "{text}");
     }
-    let guessing = format!("local started = ngx.now() {HANDLER}");
+
+    // The handler's use of an imitation does not excuse an error in the schema.
+    let uncertain_handler = format!("local started = ngx.now() {HANDLER}");
     let files = [
-        ("handler.lua", guessing.as_str()),
+        ("handler.lua", uncertain_handler.as_str()),
         ("schema.lua", "return { name = 'p' }"),
     ];
-    assert_eq!(codes("3.9", &files, Severity::Error), ["SCHEMA_INVALID"]);
+    assert_eq!(
+        lint_codes("3.9", &files, Severity::Error),
+        ["SCHEMA_INVALID"]
+    );
 }
 
 #[test]
-fn doubt_passes_to_every_user_of_a_module() {
+fn requiring_an_uncertain_module_makes_a_failure_uncertain() {
     let uses = |text: &str| format!("local shared = require 'kong.plugins.p.shared' {text}");
-    let first = uses(HANDLER);
-    let second = uses("return { name = shared.name, fields = {} }");
+    let handler = uses(HANDLER);
+    let schema = uses("return { name = shared.name, fields = {} }");
     for shared in [
         "return { name = os.getenv('NAME') }",
         "assert(ngx.re.find('a', 'a'))",
     ] {
         let files = [
-            ("handler.lua", first.as_str()),
-            ("schema.lua", &second),
+            ("handler.lua", handler.as_str()),
+            ("schema.lua", &schema),
             ("shared.lua", shared),
         ];
-        assert_eq!(codes("3.9", &files, Severity::Error), NONE, "{shared}");
+        assert_eq!(lint_codes("3.9", &files, Severity::Error), NONE, "{shared}");
     }
 }
 
@@ -125,7 +132,7 @@ fn plugins_can_build_on_bundled_ones() {
             "local base = require 'kong.plugins.acl.schema' local S = {copy} S.name = 'p' \
              table.insert(S.fields[3].config.fields, {{ more = {{ type = 'string' }} }}) return S"
         );
-        assert_eq!(schema("3.9", &text), NONE, "{copy}");
+        assert_eq!(schema_errors("3.9", &text), NONE, "{copy}");
     }
 }
 
@@ -140,7 +147,7 @@ fn plugins_find_their_own_files() {
     ] {
         let text =
             format!("local here = debug.getinfo(1).source:match('^@(.*/)') {text} {HANDLER}");
-        let found = warnings(
+        let findings = warnings(
             "3.9",
             &text,
             &[
@@ -149,8 +156,8 @@ fn plugins_find_their_own_files() {
             ],
         );
         assert!(
-            !found.iter().any(|rule| rule.starts_with("LOAD_")),
-            "{text}: {found:?}"
+            !findings.iter().any(|rule| rule.starts_with("LOAD_")),
+            "{text}: {findings:?}"
         );
     }
 }
@@ -181,15 +188,16 @@ fn unknown_kongs_may_have_more_modules_and_rules() {
         "return { name = 'p', fields = { { consumer_group = require('kong.db.schema.typedefs').no_consumer_group } } }",
         "return { name = 'p', fields = {}, supported_partials = {} }",
     ] {
-        assert_eq!(schema("3.9", text).len(), 1, "{text}");
+        assert_eq!(schema_errors("3.9", text).len(), 1, "{text}");
         for kong in ["3.4.3.5", "3.10"] {
-            assert_eq!(schema(kong, text), NONE, "{kong}: {text}");
+            assert_eq!(schema_errors(kong, text), NONE, "{kong}: {text}");
         }
     }
 }
 
 #[test]
 fn entity_checks_must_name_fields_of_their_record() {
+    // Every kind of check, with A and B for the fields that it names.
     let checks = [
         "at_least_one_of = { A, B }",
         "only_one_of = { A, B }",
@@ -201,6 +209,7 @@ fn entity_checks_must_name_fields_of_their_record() {
         "conditional_at_least_one_of = { if_field = A, if_match = {}, else_then_at_least_one_of = { B } }",
         "custom_entity_check = { field_sources = { A, B }, fn = print }",
     ];
+    // Where the checks are in the schema, with a valid A and a valid B for that place.
     let places = [
         (
             "fields = { { config = { RECORD } } }, CHECKS",
@@ -217,29 +226,29 @@ fn entity_checks_must_name_fields_of_their_record() {
     let record =
         "type = 'record', fields = { { a = { type = 'string' } }, { b = { type = 'string' } } }";
 
-    for (check, (place, first, second)) in checks
+    for (check, (place, field_a, field_b)) in checks
         .iter()
         .flat_map(|check| places.map(|place| (check, place)))
     {
-        for (name, count) in [(second, 0), ("config.c", 1), ("b.c", 1)] {
-            let check = check.replace('A', first).replace('B', &format!("'{name}'"));
+        for (name, count) in [(field_b, 0), ("config.c", 1), ("b.c", 1)] {
+            let check = check
+                .replace('A', field_a)
+                .replace('B', &format!("'{name}'"));
             let body = place
                 .replace("RECORD", record)
                 .replace("CHECKS", &format!("entity_checks = {{ {{ {check} }} }}"));
-            let found = lint(
+            let findings = lint(
                 "3.9",
                 &[
                     ("handler.lua", HANDLER),
                     ("schema.lua", &format!("return {{ name = 'p', {body} }}")),
                 ],
             );
-            assert_eq!(found.len(), count, "{body}: {found:?}");
-            assert!(
-                found
-                    .iter()
-                    .all(|f| f.0 == "SCHEMA_CHECK_FIELD" && f.3.contains(name)),
-                "{found:?}"
-            );
+            assert_eq!(findings.len(), count, "{body}: {findings:?}");
+            for finding in &findings {
+                assert_eq!(finding.rule.as_str(), "SCHEMA_CHECK_FIELD", "{findings:?}");
+                assert!(finding.message.contains(name), "{findings:?}");
+            }
         }
     }
 }

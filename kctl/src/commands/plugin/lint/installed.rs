@@ -74,7 +74,7 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
         let packages: Vec<&Package> = releases.iter().map(|release| &release.package).collect();
         for release in &releases {
             if name.is_none_or(|name| release.package.plugin.as_str() == name) {
-                let report = check.release(
+                let report = check.check_release(
                     &release.package,
                     release.find_current_kong(check.target),
                     &packages,
@@ -126,7 +126,7 @@ fn print_reports(
     match ctx.printer.format {
         Format::Sarif => ctx
             .printer
-            .text(&format!("{:#}\n", lint::sarif(&lint_reports)))?,
+            .text(&format!("{:#}\n", lint::render_sarif(&lint_reports)))?,
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
             let text = render_text(reports, group_count > 1, notes);
@@ -181,7 +181,7 @@ async fn download_releases<'a>(
             .iter()
             .filter(|plugin| plugin.stage == Stage::Enabled)
         {
-            let (_, release_nodes) = plugins_by_name
+            let (_, release_nodes) = in_use
                 .entry((&plugin.name, &plugin.digest))
                 .or_insert((&plugin.version, Vec::new()));
             release_nodes.push(node);
@@ -225,7 +225,7 @@ fn report_unmanaged_plugins<'a>(
             check.target
         );
         let help = if plugin.external { "a plugin server runs it; try it on a test node".to_owned() } else { help };
-        let report = check.unchecked(&PluginName::parse(name).ok()?, &plugin.version, why, help);
+        let report = check.report_unchecked(&PluginName::parse(name).ok()?, &plugin.version, why, help);
         Some(InstalledReport { group, nodes, report })
     })
 }
@@ -252,7 +252,7 @@ fn render_text(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) 
         out.extend(
             group_reports
                 .iter()
-                .map(|installed| lint::human(std::slice::from_ref(&installed.report), notes)),
+                .map(|installed| lint::render_text(std::slice::from_ref(&installed.report), notes)),
         );
         out.push('\n');
     }

@@ -1,4 +1,5 @@
-//! Turns the `-dump` of a plugin in Go into a handler and a schema in Lua. Kong applies the same rules to both.
+//! Lets the linter check a Go plugin. Its server describes it in JSON (`-dump`), which this module
+//! turns into a handler and a schema in Lua. Kong applies the same rules to both kinds of plugin.
 
 use kctl_package::go::Dump;
 use kctl_package::{LoadedPackage, Package};
@@ -9,23 +10,24 @@ use serde_json::Value;
 pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     let dump = Dump::of(&loaded.package)?;
     let plugin = &loaded.package.plugin;
-    let described = dump.plugin();
-    let phases = described["Phases"].as_array().into_iter().flatten();
+    let description = dump.plugin();
+    let phases = description["Phases"].as_array().into_iter().flatten();
     let phases: String = phases
-        .map(|phase| format!("[{}] = function() end, ", literal(phase)))
+        .map(|phase| format!("[{}] = function() end, ", lua_literal(phase)))
         .collect();
 
-    let priority = literal(&described["Priority"]);
-    let version = literal(&described["Version"]);
+    let priority = lua_literal(&description["Priority"]);
+    let version = lua_literal(&description["Version"]);
     let handler = format!("return {{ PRIORITY = {priority}, VERSION = {version}, {phases}}}");
     let files = [
         ("handler.lua", handler),
         (
             "schema.lua",
-            format!("return {}", literal(&described["Schema"])),
+            format!("return {}", lua_literal(&description["Schema"])),
         ),
     ];
 
+    // Findings name the dump, because the user has no such Lua files.
     let origins = files
         .iter()
         .map(|(file, _)| (format!("kong/plugins/{plugin}/{file}"), DUMP.to_owned()))
@@ -41,25 +43,26 @@ pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     })
 }
 
-fn literal(value: &Value) -> String {
-    let text = |text: &str| {
-        let escaped = |byte: u8| match byte {
-            b' '..=b'~' if !b"\"\\".contains(&byte) => char::from(byte).to_string(),
-            _ => format!("\\{byte:03}"),
-        };
-        format!("\"{}\"", text.bytes().map(escaped).collect::<String>())
+fn lua_string(text: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b' '..=b'~' if !b"\"\\".contains(&byte) => char::from(byte).to_string(),
+        _ => format!("\\{byte:03}"),
     };
+    format!("\"{}\"", text.bytes().map(escape).collect::<String>())
+}
+
+fn lua_literal(value: &Value) -> String {
     let table = |items: Vec<String>| format!("{{ {} }}", items.join(", "));
 
     match value {
         Value::Null => "nil".into(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
-        Value::String(string) => text(string),
-        Value::Array(items) => table(items.iter().map(literal).collect()),
+        Value::String(string) => lua_string(string),
+        Value::Array(items) => table(items.iter().map(lua_literal).collect()),
         Value::Object(fields) => table(
             fields
                 .iter()
-                .map(|(key, value)| format!("[{}] = {}", text(key), literal(value)))
+                .map(|(key, value)| format!("[{}] = {}", lua_string(key), lua_literal(value)))
                 .collect(),
         ),
     }

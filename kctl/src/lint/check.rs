@@ -1,0 +1,155 @@
+//! Lints one package: builds the job for the isolated child, and makes a report of its messages.
+
+use kctl_package::{KnownKong, LoadedPackage};
+use kctl_shared::codes::Code;
+
+use super::child::{self, Death};
+use super::go_plugin;
+use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
+use super::report::{LintReport, apply_policies};
+use super::rules::Policy;
+
+/// How many directories above a file are tried as its Lua root.
+const MAX_LUA_ROOTS: usize = 5;
+
+/// The rules for findings that arise while a module loads.
+const LOAD_RULES: [Code; 5] = [
+    Code::LOAD_CRASHED,
+    Code::LOAD_ENDLESS,
+    Code::LOAD_ERROR,
+    Code::LOAD_NEEDS_NODE,
+    Code::LOAD_UNCERTAIN,
+];
+
+/// Checks a package in the isolated child.
+///
+/// # Errors
+/// Those of starting a process.
+pub fn check_package(
+    loaded: &LoadedPackage,
+    kong: &KnownKong,
+    policies: &[Policy],
+) -> std::io::Result<LintReport> {
+    if let Some(lua) = go_plugin::as_lua(loaded) {
+        return Ok(LintReport {
+            digest: loaded.package.digest().to_string(),
+            ..check_package(&lua, kong, policies)?
+        });
+    }
+    let package = &loaded.package;
+    let (job, bytes) = build_job(loaded, kong);
+    let output = child::run(&Job::Plugin(job.clone()), &bytes)?;
+
+    // Packing has findings of its own, such as those about the rockspec.
+    let mut raw_findings: Vec<_> = loaded
+        .oddities
+        .iter()
+        .cloned()
+        .map(|(rule, message)| RawFinding::new(rule, "", message))
+        .collect();
+    let mut priority = None;
+    let mut last_module = String::new();
+    let mut needs = Vec::new();
+    for line in output.lines {
+        match line {
+            ChildMessage::Found(raw) => raw_findings.push(raw),
+            ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
+            ChildMessage::Priority(value) => priority = value,
+            ChildMessage::Loading(module) => last_module = module,
+            _ => {}
+        }
+    }
+
+    // An error without a file belongs to the module that was being loaded.
+    let file = if last_module.is_empty() {
+        String::new()
+    } else {
+        user_path(loaded, &format!("{}.lua", last_module.replace('.', "/")))
+    };
+    for raw in &mut raw_findings {
+        if raw.file.is_empty() && LOAD_RULES.contains(&raw.rule) {
+            raw.file.clone_from(&file);
+        }
+    }
+    if let Some(death) = output.death {
+        let rule = match death {
+            Death::OutOfTime => Code::LOAD_ENDLESS,
+            _ => Code::LOAD_CRASHED,
+        };
+        raw_findings.push(RawFinding::new(
+            rule,
+            &file,
+            format!("loading was stopped: {death}"),
+        ));
+    }
+
+    let findings = apply_policies(raw_findings, &job.files, policies);
+    let digest = package.digest().to_string();
+    let report = LintReport::new(package.plugin.as_str(), &package.version, job.kong);
+    Ok(LintReport {
+        digest,
+        priority,
+        needs,
+        ..report
+    }
+    .with_findings(findings))
+}
+
+/// The job for a package, and the contents of its files.
+pub(super) fn build_job<'a>(
+    loaded: &'a LoadedPackage,
+    kong: &KnownKong,
+) -> (PluginJob, Vec<&'a [u8]>) {
+    let package = &loaded.package;
+    // This includes the modules beside the plugin, under the paths at which Lua would find them.
+    let (files, contents) = package
+        .placed()
+        .map(|(key, bytes)| {
+            (
+                FileHeader {
+                    chunk: user_path(loaded, &key),
+                    key,
+                    size: bytes.len(),
+                },
+                bytes,
+            )
+        })
+        .unzip();
+    let job = PluginJob {
+        plugin: package.plugin.to_string(),
+        kong: kong.into(),
+        known: kong.clone(),
+        files,
+        beside: package
+            .left_out
+            .iter()
+            .flat_map(|f| list_possible_modules(f))
+            .collect(),
+        dicts: package
+            .nginx()
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|s| s.shared_dict().map(str::to_owned))
+            .collect(),
+    };
+    (job, contents)
+}
+
+/// The path under which the user knows a file of the release.
+fn user_path(loaded: &LoadedPackage, key: &str) -> String {
+    let known = loaded.origins.iter().find(|(to, _)| to == key);
+    known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
+}
+
+/// The module names that a file outside the plugin may have, with each of its parent directories as the Lua root.
+fn list_possible_modules(file: &str) -> Vec<(String, String)> {
+    let Some(stem) = file.strip_suffix(".lua") else {
+        return Vec::new();
+    };
+    let stem = stem.strip_suffix("/init").unwrap_or(stem);
+    let starts = std::iter::once(0).chain(stem.match_indices('/').map(|(at, _)| at + 1));
+    starts
+        .take(MAX_LUA_ROOTS)
+        .map(|at| (stem[at..].replace('/', "."), file.to_owned()))
+        .collect()
+}

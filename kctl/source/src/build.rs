@@ -23,28 +23,30 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::is_rockspec;
 
 /// A plugin with a C library of its own and its tests takes a minute.
-const LIMIT: Duration = Duration::from_secs(300);
-const POLL: Duration = Duration::from_millis(20);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits for the copied sources: many times the size of a plugin's repository.
 const MAX_FILES: usize = 20_000;
 const MAX_BYTES: u64 = 256 << 20;
 /// How many characters of LuaRocks's output an error quotes.
-const MAX_WORDS: usize = 2_000;
-const CONFIG: &str = "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const MAX_QUOTED_CHARS: usize = 2_000;
+const LUAROCKS_CONFIG: &str =
+    "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Builds the plugin at `reference` and loads the result.
 ///
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
 /// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
-pub fn built(
+pub fn build_and_pack(
     reference: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<LoadedPackage, Fault> {
-    let (sources, version) = read_built(reference, options, lua)?;
+    let (sources, version) = build_and_read(reference, options, lua)?;
     let mut loaded = sources.pack(options)?;
+    // `0.0.0-…` is the version that kctl generates for a plugin without one. The rock's is better.
     if loaded.package.version.starts_with("0.0.0-")
         && options.version.is_none()
         && let Some((version, _)) = version.rsplit_once('-')
@@ -55,34 +57,35 @@ pub fn built(
 }
 
 /// Returns the built files, and the rock's version with its revision.
-pub fn read_built(
+pub fn build_and_read(
     reference: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<(Sources, String), Fault> {
-    let (sources, rockspec) = sources(reference, lua)?;
-    let luarocks = luarocks()?;
+    let (sources, rockspec) = locate_sources(reference, lua)?;
+    let luarocks = find_luarocks()?;
 
     let scratch = tempfile::Builder::new()
         .prefix("kctl-build-")
         .tempdir()
-        .map_err(failed)?;
-    let at = |name: &str| scratch.path().join(name);
-    copy(&sources, &at("sources"), &mut Budget::default())?;
+        .map_err(build_error)?;
+    let in_scratch = |name: &str| scratch.path().join(name);
+    copy(&sources, &in_scratch("sources"), &mut CopiedSize::default())?;
     let rockspec = match rockspec.strip_prefix(&sources) {
         Ok(inside) => inside.to_path_buf(),
         Err(_) => {
             let name = rockspec.file_name().unwrap_or_default();
-            fs::copy(&rockspec, scratch.path().join(name)).map_err(failed)?;
+            fs::copy(&rockspec, scratch.path().join(name)).map_err(build_error)?;
             Path::new("..").join(name)
         }
     };
 
-    fs::write(at("config.lua"), CONFIG).map_err(failed)?;
-    run(&luarocks, scratch.path(), &rockspec)?;
+    fs::write(in_scratch("config.lua"), LUAROCKS_CONFIG).map_err(build_error)?;
+    run_luarocks(&luarocks, scratch.path(), &rockspec)?;
 
-    let version = arrange(&at("tree"), &at("rock")).map_err(failed)?;
-    let native = fs::read_dir(at("tree/lib/lua/5.1"))
+    let version =
+        convert_tree_to_rock(&in_scratch("tree"), &in_scratch("rock")).map_err(build_error)?;
+    let native = fs::read_dir(in_scratch("tree/lib/lua/5.1"))
         .into_iter()
         .flatten()
         .flatten()
@@ -96,50 +99,50 @@ pub fn read_built(
     }
 
     // Read the built files. The rockspec says how to build them, which is done.
-    let built = LoadOptions {
+    let read_options = LoadOptions {
         ignore_rockspec: true,
         ..options.clone()
     };
-    Ok((read(&at("rock"), &built, lua)?, version))
+    Ok((read(&in_scratch("rock"), &read_options, lua)?, version))
 }
 
 /// The directory to build in, and its rockspec.
-fn sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), Fault> {
-    let needs = |why: String| {
+fn locate_sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), Fault> {
+    let sources_error = |why: String| {
         Fault::new(Code::BUILD_NEEDS_SOURCES, why)
             .hint("pass an unpacked directory with exactly one rockspec, or the rockspec itself")
     };
-    let real = fs::canonicalize(reference).map_err(failed)?;
-    if real.is_file() {
-        if !is_rockspec(&real) {
-            return Err(needs(format!(
+    let real_path = fs::canonicalize(reference).map_err(build_error)?;
+    if real_path.is_file() {
+        if !is_rockspec(&real_path) {
+            return Err(sources_error(format!(
                 "{} is neither a directory nor a rockspec",
                 reference.display()
             )));
         }
-        return Ok((sources_of(&real, lua)?, real));
+        return Ok((sources_of(&real_path, lua)?, real_path));
     }
-    let entries = fs::read_dir(&real).map_err(failed)?;
+    let entries = fs::read_dir(&real_path).map_err(build_error)?;
     let mut specs: Vec<PathBuf> = entries
         .flatten()
         .map(|e| e.path())
         .filter(|p| is_rockspec(p))
         .collect();
-    match (specs.pop(), specs.is_empty()) {
-        (Some(one), true) => Ok((real, one)),
-        (None, _) => Err(needs(format!(
+    match specs.len() {
+        0 => Err(sources_error(format!(
             "no rockspec directly in {}",
             reference.display()
         ))),
-        (Some(_), false) => Err(needs(format!(
+        1 => Ok((real_path, specs.remove(0))),
+        _ => Err(sources_error(format!(
             "several rockspecs in {}",
             reference.display()
         ))),
     }
 }
 
-fn luarocks() -> Result<PathBuf, Fault> {
-    let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
+fn find_luarocks() -> Result<PathBuf, Fault> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let found = std::env::split_paths(&path)
         .map(|dir| dir.join("luarocks"))
         .find(|bin| bin.is_file());
@@ -153,42 +156,43 @@ fn luarocks() -> Result<PathBuf, Fault> {
 }
 
 #[derive(Default)]
-struct Budget {
+struct CopiedSize {
     files: usize,
     bytes: u64,
 }
 
 /// Copies everything except `.git`; symbolic links stay links.
-fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
-    fs::create_dir(to).map_err(failed)?;
-    for entry in fs::read_dir(from).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
+fn copy(from: &Path, to: &Path, total: &mut CopiedSize) -> Result<(), Fault> {
+    fs::create_dir(to).map_err(build_error)?;
+    for entry in fs::read_dir(from).map_err(build_error)? {
+        let entry = entry.map_err(build_error)?;
         let path = entry.path();
-        let there = to.join(entry.file_name());
-        let found = entry.metadata().map_err(failed)?;
-        (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
-        if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {
+        let destination = to.join(entry.file_name());
+        let metadata = entry.metadata().map_err(build_error)?;
+        total.files += 1;
+        total.bytes += found.len();
+        if total.files > MAX_FILES || total.bytes > MAX_BYTES {
             let message =
                 format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
             return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
         }
-        if found.is_symlink() {
-            let linked =
-                fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
-            linked.map_err(failed)?;
-        } else if found.is_dir() && entry.file_name() != ".git" {
-            copy(&path, &there, spent)?;
-        } else if found.is_file() {
-            fs::copy(&path, &there).map_err(failed)?;
+        if metadata.is_symlink() {
+            let linked = fs::read_link(&path)
+                .and_then(|target| std::os::unix::fs::symlink(target, &destination));
+            linked.map_err(build_error)?;
+        } else if metadata.is_dir() && entry.file_name() != ".git" {
+            copy(&path, &destination, total)?;
+        } else if metadata.is_file() {
+            fs::copy(&path, &destination).map_err(build_error)?;
         }
     }
     Ok(())
 }
 
 /// Runs `luarocks make` in its own process group, so that a timeout ends everything it started.
-fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
+fn run_luarocks(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
     let log = scratch.join("log");
-    let said = File::create(&log).map_err(failed)?;
+    let log_file = File::create(&log).map_err(build_error)?;
     let mut command = Command::new(luarocks);
     command
         .args(["--lua-version=5.1", "--tree"])
@@ -198,44 +202,48 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
         .env_clear()
         .env(
             "PATH",
-            std::env::var_os("PATH").unwrap_or_else(|| PATH.into()),
+            std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()),
         )
         .env("HOME", scratch)
         .env("LUAROCKS_CONFIG", scratch.join("config.lua"))
         .current_dir(scratch.join("sources"))
         .stdin(Stdio::null())
-        .stdout(said.try_clone().map_err(failed)?)
-        .stderr(said)
+        .stdout(log_file.try_clone().map_err(build_error)?)
+        .stderr(log_file)
         .process_group(0);
 
-    let mut child = command.spawn().map_err(failed)?;
-    let Some(ended) = wait(&mut child).map_err(failed)? else {
-        let message = format!("the build did not end within {LIMIT:?} and was stopped");
+    let mut child = command.spawn().map_err(build_error)?;
+    let Some(status) = wait(&mut child).map_err(build_error)? else {
+        let message = format!("the build did not end within {BUILD_TIMEOUT:?} and was stopped");
         return Err(Fault::new(Code::BUILD_HANGS, message)
             .hint("build the plugin elsewhere, run `luarocks pack` and pass that rock"));
     };
-    if ended.success() {
+    if status.success() {
         return Ok(());
     }
 
-    let words = fs::read(&log).unwrap_or_default();
-    let words = String::from_utf8_lossy(&words);
+    let output = fs::read(&log).unwrap_or_default();
+    let output = String::from_utf8_lossy(&output);
     // The reason is at the end of the output.
-    let skipped = words.trim().chars().count().saturating_sub(MAX_WORDS);
-    let words: String = words.trim().chars().skip(skipped).collect();
+    let skipped = output
+        .trim()
+        .chars()
+        .count()
+        .saturating_sub(MAX_QUOTED_CHARS);
+    let output: String = output.trim().chars().skip(skipped).collect();
     Err(Fault::new(
         Code::BUILD_FAILED,
-        format!("`luarocks make {}` failed: {words}", rockspec.display()),
+        format!("`luarocks make {}` failed: {output}", rockspec.display()),
     )
     .hint("run that command in the plugin's directory and fix what it reports"))
 }
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
 fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + BUILD_TIMEOUT;
     loop {
-        if let Some(ended) = child.try_wait()? {
-            return Ok(Some(ended));
+        if let Some(status) = child.try_wait()? {
+            return Ok(Some(status));
         }
         if Instant::now() >= deadline {
             // This fails if the group is already empty, which is fine.
@@ -243,34 +251,38 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
             child.wait()?;
             return Ok(None);
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Turns a LuaRocks tree that has one rock into the layout of a rock. Returns the version with its revision.
-fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
-    let only = |dir: PathBuf| {
+fn convert_tree_to_rock(tree: &Path, rock: &Path) -> io::Result<String> {
+    let find_subdirectory = |dir: PathBuf| {
         let found = fs::read_dir(dir)?
             .flatten()
             .find(|e| e.path().is_dir())
             .map(|e| e.path());
         found.ok_or_else(|| io::Error::other("LuaRocks reported success but installed nothing"))
     };
-    let place = only(only(tree.join("lib/luarocks/rocks-5.1"))?)?;
+    // The rock's own files are in `NAME/VERSION`.
+    let version_dir = find_subdirectory(find_subdirectory(tree.join("lib/luarocks/rocks-5.1"))?)?;
     fs::create_dir(rock)?;
-    fs::copy(place.join("rock_manifest"), rock.join("rock_manifest"))?;
+    fs::copy(
+        version_dir.join("rock_manifest"),
+        rock.join("rock_manifest"),
+    )?;
     let lua = tree.join("share/lua/5.1");
     if lua.is_dir() {
         fs::rename(lua, rock.join("lua"))?;
     }
-    Ok(place
+    Ok(version_dir
         .file_name()
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned())
 }
 
-fn failed(error: io::Error) -> Fault {
+fn build_error(error: io::Error) -> Fault {
     refused(
         Code::BUILD_FAILED,
         format!("cannot build the plugin here: {error}"),

@@ -1,4 +1,10 @@
 //! Resolves the dependencies of a command's plugins for the Kongs that will run them, and adds them to the sources.
+//!
+//! 1. Collect what each plugin requires. A plugin is a *root* for the solver.
+//! 2. Collect what is *provided* and need not be packed: the rocks of Kong, of installed plugins and
+//!    of the command, and those of `--provided`.
+//! 3. Run the solver of `kctl-rocks`. It does no I/O, so it is called again after each download.
+//! 4. Add the chosen rocks to the plugins that need them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,9 +18,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
-use crate::releases::Releases;
+use crate::releases::ClusterReleases;
 use crate::rocks::{self, Rock};
-use crate::{Fetched, Source};
+use crate::{FetchedSources, Source};
 
 /// Where the plugins will run.
 pub trait Destination {
@@ -50,49 +56,48 @@ pub struct Resolution {
 
 /// What the sources of a command need, and what they bring themselves.
 #[derive(Default)]
-struct Wanted {
+struct SolverInput {
     /// One for each plugin.
     roots: Vec<Root>,
-    given: Vec<(String, Provider)>,
+    /// The rocks that the command itself brings, by name.
+    own_rocks: Vec<(String, Provider)>,
     /// Plugin → version.
     releases: BTreeMap<String, String>,
     /// A source has Lua files beside its plugin, which may be copies of modules of Kong.
     has_modules: bool,
     /// The first dependency that cannot be read. It matters only if kctl resolves them.
-    invalid: Option<Fault>,
+    parse_error: Option<Fault>,
 }
 
-impl Fetched {
+impl FetchedSources {
     /// Adds to each of `plugins` the rocks that it needs.
     pub async fn add_dependencies(
         &mut self,
         plugins: &mut [Source],
         destination: &impl Destination,
     ) -> Result<Resolution, Fault> {
-        let mut wanted = Wanted::default();
-        plugins
-            .iter()
-            .for_each(|plugin| self.add_wanted(plugin, &mut wanted));
+        let mut input = SolverInput::default();
+        for plugin in plugins.iter() {
+            self.add_root(plugin, &mut input);
+        }
 
-        // Errors of a plugin without libraries do not wait for the cluster.
-        let has_libraries = wanted.has_modules
-            || wanted
-                .roots
-                .iter()
-                .any(|root| !root.requirements.is_empty());
+        // Ask the cluster only if necessary, so that errors of a simple plugin show at once.
+        let has_libraries =
+            input.has_modules || input.roots.iter().any(|root| !root.requirements.is_empty());
         let known = if has_libraries {
             destination.kongs().await?
         } else {
             Vec::new()
         };
-        plugins
-            .iter_mut()
-            .for_each(|plugin| plugin.options.load.kongs.clone_from(&known));
+        for plugin in plugins.iter_mut() {
+            plugin.options.load.kongs.clone_from(&known);
+        }
         let kongs = rocks_of(&known);
 
-        let resolution = match self.may_resolve(&wanted, &kongs, destination)? {
-            true => self.resolve(plugins, wanted, kongs, destination).await?,
-            false => Resolution::default(),
+        let resolution = if self.may_resolve(&input, &kongs, destination)? {
+            self.resolve(plugins, input, kongs, destination).await?
+        } else {
+            Resolution::default()
         };
         self.check_lock_is_used()?;
         Ok(resolution)
@@ -101,12 +106,15 @@ impl Fetched {
     async fn resolve(
         &mut self,
         plugins: &mut [Source],
-        mut wanted: Wanted,
+        mut input: SolverInput,
         kongs: Vec<KongRocks>,
         destination: &impl Destination,
     ) -> Result<Resolution, Fault> {
-        wanted.invalid.take().map_or(Ok(()), Err)?;
-        let is_replaced = |plugin: &PluginView| wanted.releases.contains_key(&plugin.name);
+        if let Some(fault) = input.parse_error.take() {
+            return Err(fault);
+        }
+
+        let is_replaced = |plugin: &PluginView| input.releases.contains_key(&plugin.name);
         let (replaced, installed): (Vec<_>, Vec<_>) = destination
             .plugins()
             .await?
@@ -116,58 +124,31 @@ impl Fetched {
             self.origins
                 .bind_libraries(&replaced, &mut self.catalog.servers)?;
         }
-        let provided = self.provided(&kongs, &installed, &wanted);
+        let provided = self.collect_provided(&kongs, &installed, &input);
 
-        // The modules of the catalogue's releases with the wanted versions bind the solver. So a repeated install gives the same
-        // release, even if a dependency has a newer version by then.
-        let mut earlier = Vec::new();
-        for (name, version) in &wanted.releases {
-            earlier.extend(
-                destination
-                    .release(name, version)
-                    .await?
-                    .as_ref()
-                    .map(OtherRelease::from),
-            );
-        }
-        let mut releases = Releases::new(earlier, &installed);
-        let solved = self.solve(&wanted.roots, &provided, &mut releases).await;
-        let (solution, rocks) = solved.map_err(|fault| releases.advise(fault, &replaced))?;
-
-        for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
-            for (rock, contents) in rocks
-                .iter()
-                .filter(|(rock, _)| needed.contains_key(&rock.entry.name))
-            {
-                plugin.libraries.push(rocks::origin(&rock.entry));
-                plugin
-                    .dependencies
-                    .extend((!contents.modules.is_empty()).then(|| rock.path.clone()));
+        // If the cluster has a release of the same version, the solver must choose its modules. So
+        // a repeated install gives the same release, even if a dependency has a newer version now.
+        let mut same_version_releases = Vec::new();
+        for (name, version) in &input.releases {
+            if let Some(release) = destination.release(name, version).await? {
+                same_version_releases.push(OtherRelease::from(&release));
             }
-            // An upgrade asks their servers in this order.
-            plugin.libraries.sort_by_key(|library| {
-                self.servers().all().position(|s| s.label == library.server)
-            });
         }
+        let mut releases = ClusterReleases::new(same_version_releases, &installed);
+        let result = self.solve(&input.roots, &provided, &mut releases).await;
+        let (solution, rocks) =
+            result.map_err(|fault| releases.add_conflict_hint(fault, &replaced))?;
+
+        self.attach_libraries(plugins, &solution, &rocks);
         let left_out = rocks
             .iter()
             .map(|(rock, contents)| (rock.label(), contents.left_out.clone()));
         let left_out = left_out.filter(|(_, files)| !files.is_empty()).collect();
         self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
 
-        let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
-        let packed = solution
-            .versions
-            .keys()
-            .chain(wanted.given.iter().map(|(given, _)| given));
-        let packed: BTreeSet<&str> = packed.map(|name| split_name(name).1).collect();
-        let on_nodes = needed
-            .into_iter()
-            .filter(|name| !packed.contains(name.as_str()))
-            .cloned()
-            .collect();
+        let on_nodes = list_rocks_on_nodes(&solution, &input);
         Ok(Resolution {
-            roots: wanted.roots,
+            roots: input.roots,
             kongs,
             provided,
             on_nodes,
@@ -175,8 +156,33 @@ impl Fetched {
         })
     }
 
-    fn add_wanted(&self, plugin: &Source, wanted: &mut Wanted) {
-        // Packing reports the errors of a source.
+    /// Gives each plugin those of the chosen `rocks` that it needs.
+    fn attach_libraries(
+        &self,
+        plugins: &mut [Source],
+        solution: &Solution,
+        rocks: &[(Rock, RockContents)],
+    ) {
+        for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
+            for (rock, contents) in rocks {
+                if !needed.contains_key(&rock.entry.name) {
+                    continue;
+                }
+                plugin.libraries.push(rocks::origin(&rock.entry));
+                if !contents.modules.is_empty() {
+                    plugin.dependencies.push(rock.path.clone());
+                }
+            }
+            // An upgrade asks their servers in this order.
+            plugin.libraries.sort_by_key(|library| {
+                self.servers().all().position(|s| s.label == library.server)
+            });
+        }
+    }
+
+    /// Adds one plugin as a root: the dependencies of its rockspec and of the libraries beside it.
+    fn add_root(&self, plugin: &Source, input: &mut SolverInput) {
+        // Errors of the source are ignored here, because packing reports them.
         let loaded = plugin
             .load_options()
             .ok()
@@ -186,28 +192,22 @@ impl Fetched {
 
         let mut label = plugin.path.display().to_string();
         let mut dependencies = Vec::new();
-        wanted.has_modules |= needs_build || !plugin.dependencies.is_empty();
+        input.has_modules |= needs_build || !plugin.dependencies.is_empty();
         if let Some(loaded) = loaded {
             let package = loaded.package;
-            wanted.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
+            input.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
             label = format!("{} {}", package.plugin, package.version);
             dependencies = loaded.dependencies;
-            wanted.given.push((
-                rock::name(&package.plugin),
-                Provider {
-                    label: label.clone(),
-                    version: None,
-                },
-            ));
-            wanted.releases.insert(
-                plugin
-                    .options
-                    .choice
-                    .instance
-                    .clone()
-                    .unwrap_or(package.plugin.to_string()),
-                package.version,
-            );
+            let provider = Provider {
+                label: label.clone(),
+                version: None,
+            };
+            input
+                .own_rocks
+                .push((rock::name(&package.plugin), provider));
+            let instance = plugin.options.choice.instance.clone();
+            let name = instance.unwrap_or(package.plugin.to_string());
+            input.releases.insert(name, package.version);
         }
 
         // A directory may have the rockspecs of other plugins too, so there only packing knows the right one.
@@ -215,13 +215,13 @@ impl Fetched {
             .path
             .extension()
             .is_some_and(|extension| extension == "rock");
-        let own = Some(&plugin.path)
-            .filter(|_| (is_rock || needs_build) && !self.options.load.ignore_rockspec);
-        for path in own.into_iter().chain(&plugin.dependencies) {
+        let reads_own_rockspec = (is_rock || needs_build) && !self.options.load.ignore_rockspec;
+        let own_path = reads_own_rockspec.then_some(&plugin.path);
+        for path in own_path.into_iter().chain(&plugin.dependencies) {
             let Ok(info) = rocks::describe(path, self.catalog.lua()) else {
                 continue;
             };
-            if Some(path) == own {
+            if Some(path) == own_path {
                 label = format!("{} {}", info.name, info.version);
                 dependencies.clear();
             }
@@ -231,45 +231,45 @@ impl Fetched {
                 version: RockVersion::parse(&info.version),
             };
             let fetched = self.rocks.iter().find(|rock| rock.path == *path);
-            wanted.given.push((
+            input.own_rocks.push((
                 fetched.map_or(info.name, |rock| rock.entry.full_name()),
                 provider,
             ));
         }
 
-        let mut requirements = rocks::requirements(&label, &dependencies).unwrap_or_else(|fault| {
-            wanted.invalid.get_or_insert(fault);
-            Vec::new()
-        });
+        let mut requirements =
+            rocks::parse_requirements(&label, &dependencies).unwrap_or_else(|fault| {
+                input.parse_error.get_or_insert(fault);
+                Vec::new()
+            });
         let is_own = |path: &Path| {
             path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
         };
-        requirements.extend(
-            self.libraries
-                .iter()
-                .filter(|(before, _)| before.as_deref().is_some_and(is_own))
-                .map(|(_, library)| library.clone()),
-        );
-        wanted.roots.push(Root {
+        for library in &self.libraries {
+            if library.owner.as_deref().is_some_and(is_own) {
+                requirements.push(library.requirement.clone());
+            }
+        }
+        input.roots.push(Root {
             label,
             requirements,
         });
     }
 
     /// kctl resolves the dependencies of a local plugin only with a server that the user named, or with their consent: the nodes
-    /// may have them already, and the public server may have a stranger's rock of that name.
+    /// may have them already, and anyone may have published a rock of that name on the public server.
     fn may_resolve(
         &mut self,
-        wanted: &Wanted,
+        input: &SolverInput,
         kongs: &[KongRocks],
         destination: &impl Destination,
     ) -> Result<bool, Fault> {
-        let required = || wanted.roots.iter().flat_map(|root| &root.requirements);
+        let required = || input.roots.iter().flat_map(|root| &root.requirements);
         if self.catalog.servers.is_named() || !self.lock.requested.is_empty() {
-            return Ok(required().next().is_some() || wanted.invalid.is_some());
+            return Ok(required().next().is_some() || input.parse_error.is_some());
         }
 
-        let provided = self.provided(kongs, &[], wanted);
+        let provided = self.collect_provided(kongs, &[], input);
         let missing = required().filter(|requirement| !provided.has(requirement));
         let missing = missing.map(Requirement::full_name).collect::<BTreeSet<_>>();
         if missing.is_empty() {
@@ -286,7 +286,12 @@ impl Fetched {
         Ok(false)
     }
 
-    fn provided(&self, kongs: &[KongRocks], installed: &[PluginView], wanted: &Wanted) -> Provided {
+    fn collect_provided(
+        &self,
+        kongs: &[KongRocks],
+        installed: &[PluginView],
+        input: &SolverInput,
+    ) -> Provided {
         let mut provided = Provided::by(kongs);
         for (plugin, origin) in installed
             .iter()
@@ -301,7 +306,7 @@ impl Fetched {
                 },
             );
         }
-        for (name, provider) in &wanted.given {
+        for (name, provider) in &input.own_rocks {
             provided.set(name, provider.clone());
         }
         for name in &self.lock.provided {
@@ -321,26 +326,29 @@ impl Fetched {
         &mut self,
         roots: &[Root],
         provided: &Provided,
-        releases: &mut Releases,
+        releases: &mut ClusterReleases,
     ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
         let locked = self.catalog.lock.iter().flat_map(|file| &file.lock.rocks);
         let locked = locked.map(|rock| rock.name.clone()).collect();
-        let mut known = Knowledge {
+        let mut knowledge = Knowledge {
             provided: provided.clone(),
             locked,
             ..Knowledge::default()
         };
         for root in roots {
-            self.learn_versions(&root.requirements, &mut known).await?;
+            self.learn_versions(&root.requirements, &mut knowledge)
+                .await?;
         }
 
         'solve: loop {
-            let solution = match solve(roots, &known).map_err(|fault| self.blame(fault, &known))? {
+            let solution = match solve(roots, &knowledge)
+                .map_err(|fault| self.explain_solver_error(fault, &knowledge))?
+            {
                 Step::Done(solution) => solution,
                 Step::Fetch(Need { name, version }) => {
                     let requirements = self.catalog.fetch(&name, &version).await?.requirements()?;
-                    self.learn_versions(&requirements, &mut known).await?;
-                    known.rocks.insert((name, version), Ok(requirements));
+                    self.learn_versions(&requirements, &mut knowledge).await?;
+                    knowledge.rocks.insert((name, version), Ok(requirements));
                     continue;
                 }
             };
@@ -348,16 +356,20 @@ impl Fetched {
             // Only the modules show whether a version fits the installed plugins.
             let mut rocks = Vec::new();
             for (name, version) in &solution.versions {
+                // The path of dependencies that leads to the rock, for messages.
                 let chain = solution
                     .needed
                     .iter()
                     .find_map(|needed| needed.get(split_name(name).1))
                     .unwrap_or(name);
-                let rock = self.catalog.complete(name, version, chain).await?;
+                let rock = self
+                    .catalog
+                    .fetch_with_sources(name, version, chain)
+                    .await?;
                 let contents = rock.contents(self.catalog.lua())?;
-                refuse_plugin(&rock, &contents, chain)?;
-                if let Some(why) = releases.clash(&contents) {
-                    known
+                ensure_is_library(&rock, &contents, chain)?;
+                if let Some(why) = releases.find_conflict(&contents) {
+                    knowledge
                         .rocks
                         .insert((name.clone(), version.clone()), Err(why));
                     continue 'solve;
@@ -371,11 +383,11 @@ impl Fetched {
     async fn learn_versions(
         &mut self,
         requirements: &[Requirement],
-        known: &mut Knowledge,
+        knowledge: &mut Knowledge,
     ) -> Result<(), Fault> {
         for requirement in requirements {
-            if !known.provided.has(requirement) {
-                known.versions.insert(
+            if !knowledge.provided.has(requirement) {
+                knowledge.versions.insert(
                     requirement.full_name(),
                     self.catalog.versions(requirement).await?,
                 );
@@ -385,9 +397,11 @@ impl Fetched {
     }
 
     /// Names the lock, the dead server or the origin that may be the reason why there is no solution.
-    fn blame(&self, fault: Fault, known: &Knowledge) -> Fault {
-        match (&self.catalog.lock, self.catalog.servers.down()) {
-            (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => lock.mismatch(&fault.message),
+    fn explain_solver_error(&self, fault: Fault, knowledge: &Knowledge) -> Fault {
+        match (&self.catalog.lock, self.catalog.servers.first_failure()) {
+            (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => {
+                lock.mismatch_error(&fault.message)
+            }
             (Some(lock), _) => Fault {
                 message: format!("with {}, {}", lock.label, fault.message),
                 ..fault
@@ -397,16 +411,15 @@ impl Fetched {
                 ..down.clone()
             },
             (None, _) if fault.code == Code::ROCK_NOT_FOUND => {
-                let is_needed = |name: &&String| {
-                    [' ', ',']
-                        .iter()
-                        .any(|end| fault.message.contains(&format!("needs {name}{end}")))
-                };
-                match known.versions.keys().find(is_needed) {
+                match knowledge
+                    .versions
+                    .keys()
+                    .find(|name| is_reported_as_needed(name, &fault))
+                {
                     Some(name) => self
                         .catalog
                         .servers
-                        .with_home(&Requirement::any(name), fault),
+                        .mention_origin(&Requirement::any(name), fault),
                     None => fault,
                 }
             }
@@ -427,26 +440,49 @@ impl Fetched {
         let Some(LockedRock { name, .. }) = unused else {
             return Ok(());
         };
-        Err(file.mismatch(&format!(
+        Err(file.mismatch_error(&format!(
             "it has {name}, which this command does not need or finds on the nodes"
         )))
     }
 }
 
-/// The rocks of these Kongs; without any, those of the newest version.
-fn rocks_of(kongs: &[KnownKong]) -> Vec<KongRocks> {
-    let newest = [KnownKong::of_line(KnownKong::NEWEST)];
-    let of = |kong: &KnownKong| KongRocks {
-        version: kong.version.clone(),
-        reported: kong.shipped.rocks.clone(),
-    };
-    if kongs.is_empty() { &newest } else { kongs }
+/// Whether the solver's error is about this rock. The solver names it only in its message.
+fn is_reported_as_needed(name: &str, fault: &Fault) -> bool {
+    [' ', ',']
         .iter()
-        .map(of)
+        .any(|end| fault.message.contains(&format!("needs {name}{end}")))
+}
+
+/// The needed rocks that neither the solver nor the command supplies.
+fn list_rocks_on_nodes(solution: &Solution, input: &SolverInput) -> Vec<String> {
+    let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
+    let packed: BTreeSet<&str> = solution
+        .versions
+        .keys()
+        .chain(input.own_rocks.iter().map(|(name, _)| name))
+        .map(|name| split_name(name).1)
+        .collect();
+    needed
+        .into_iter()
+        .filter(|name| !packed.contains(name.as_str()))
+        .cloned()
         .collect()
 }
 
-fn refuse_plugin(rock: &Rock, contents: &RockContents, chain: &str) -> Result<(), Fault> {
+/// The rocks of these Kongs; without any, those of the newest version.
+fn rocks_of(kongs: &[KnownKong]) -> Vec<KongRocks> {
+    let newest = [KnownKong::of_line(KnownKong::NEWEST)];
+    let kongs = if kongs.is_empty() { &newest } else { kongs };
+    kongs
+        .iter()
+        .map(|kong| KongRocks {
+            version: kong.version.clone(),
+            reported: kong.shipped.rocks.clone(),
+        })
+        .collect()
+}
+
+fn ensure_is_library(rock: &Rock, contents: &RockContents, chain: &str) -> Result<(), Fault> {
     let plugins = contents.plugins();
     let Some(plugin) = plugins.first() else {
         return Ok(());

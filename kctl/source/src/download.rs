@@ -17,21 +17,28 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url};
 
 pub use credentials::Credentials;
-pub use failure::{Failure, Kind};
+pub use failure::{Failure, FailureKind};
 
 /// A release page redirects to a mirror, and that to a store; more redirects are a loop.
 const MAX_REDIRECTS: usize = 5;
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit for a pause of the server.
-const READ: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
 pub const TIMEOUT: Duration = Duration::from_secs(640);
 
 #[derive(Debug)]
 pub struct Downloader {
     pub credentials: Credentials,
-    /// The client, and why it cannot use https.
-    client: OnceCell<(Client, Option<String>)>,
+    /// Built for the first download.
+    client: OnceCell<HttpClient>,
+}
+
+#[derive(Debug)]
+struct HttpClient {
+    client: Client,
+    /// Why the client cannot use https.
+    https_error: Option<String>,
 }
 
 /// The last answer after all redirects.
@@ -56,18 +63,18 @@ impl Downloader {
     ///
     /// # Errors
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
-    pub async fn file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
+    pub async fn fetch_file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
         let answer = self.get(url, HeaderMap::new(), limit).await?;
         if answer.status.is_success() {
             Ok(answer)
         } else {
-            Err(refused(url, answer.status))
+            Err(status_error(url, answer.status))
         }
     }
 
-    /// Like [`Self::file`], but every status is an answer.
+    /// Like [`Self::fetch_file`], but every status is an answer.
     pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
-        let mut response = self.follow(url, headers).await?;
+        let mut response = self.follow_redirects(url, headers).await?;
         let status = response.status();
         let headers = response.headers().clone();
         let mut answer = Answer {
@@ -81,89 +88,94 @@ impl Downloader {
             && let Some(chunk) = response
                 .chunk()
                 .await
-                .map_err(|e| failed(url, &reason(e)))?
+                .map_err(|e| download_error(url, &reason(e)))?
         {
             answer.body.extend_from_slice(&chunk);
             if answer.body.len() as u64 > limit {
-                return Err(too_large(&shown(url), limit).into());
+                return Err(too_large_error(&redact_url(url), limit).into());
             }
         }
         Ok(answer)
     }
 
     /// Follows redirects itself, so that each request gets only the credentials of its own server.
-    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, Failure> {
-        let mut url = first.clone();
+    async fn follow_redirects(
+        &self,
+        first_url: &Url,
+        headers: HeaderMap,
+    ) -> Result<Response, Failure> {
+        let mut url = first_url.clone();
         for redirects in 0..=MAX_REDIRECTS {
-            let unanswered = |fault| {
-                if redirects == 0 {
-                    Kind::Down
-                } else {
-                    Kind::Refused
-                }
-                .of(fault)
+            // A server that has sent a redirect is not down, whatever happens next.
+            let kind = if redirects == 0 {
+                FailureKind::Down
+            } else {
+                FailureKind::Refused
             };
+            let to_failure = |fault| kind.of(fault);
             let mut request = self
                 .client(&url)
-                .map_err(unanswered)?
+                .map_err(to_failure)?
                 .get(url.clone())
                 .headers(headers.clone());
-            if let Some(authorization) = self.credentials.of(&url)? {
+            if let Some(authorization) = self.credentials.authorization_for(&url)? {
                 request = request.header(AUTHORIZATION, authorization);
             }
             let response = request
                 .send()
                 .await
-                .map_err(|e| unanswered(failed(first, &reason(e))))?;
+                .map_err(|e| to_failure(download_error(first_url, &reason(e))))?;
 
-            let location = response
-                .headers()
-                .get(LOCATION)
-                .filter(|_| response.status().is_redirection());
+            if !response.status().is_redirection() {
+                return Ok(response);
+            }
+            let location = response.headers().get(LOCATION);
             let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
                 return Ok(response);
             };
             if url.scheme() == "https" && next.scheme() == "http" {
-                return Err(failed(first, "it redirects from https to http").into());
+                return Err(download_error(first_url, "it redirects from https to http").into());
             }
             if next.origin() == url.origin() && next.username().is_empty() {
-                let _has_host = (
-                    next.set_username(url.username()),
-                    next.set_password(url.password()),
-                );
+                // These fail only for a URL without a host.
+                let _ = next.set_username(url.username());
+                let _ = next.set_password(url.password());
             }
             url = next;
         }
-        Err(failed(
-            first,
+        Err(download_error(
+            first_url,
             &format!("it redirects more than {MAX_REDIRECTS} times"),
         )
         .into())
     }
 
     fn client(&self, url: &Url) -> Result<&Client, Fault> {
-        let (client, no_https) = match self.client.get() {
+        let HttpClient {
+            client,
+            https_error,
+        } = match self.client.get() {
             Some(built) => built,
             None => {
                 let built = build_client(url)?;
                 self.client.get_or_init(|| built)
             }
         };
-        match no_https {
-            Some(why) if url.scheme() == "https" => Err(failed(url, why)),
+        match https_error {
+            Some(why) if url.scheme() == "https" => Err(download_error(url, why)),
             _ => Ok(client),
         }
     }
 }
 
-fn build_client(url: &Url) -> Result<(Client, Option<String>), Fault> {
+fn build_client(url: &Url) -> Result<HttpClient, Fault> {
     let proxies = proxy::from_environment(|name| std::env::var(name).ok())?;
     let build = |builder: ClientBuilder| {
         let builder = builder
             .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
             .redirect(Policy::none())
-            .connect_timeout(CONNECT)
-            .read_timeout(READ)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(READ_TIMEOUT)
             .timeout(TIMEOUT);
         proxies
             .iter()
@@ -172,20 +184,30 @@ fn build_client(url: &Url) -> Result<(Client, Option<String>), Fault> {
             .build()
     };
 
-    // Plain HTTP also works on a machine without a certificate store.
-    let built = build(http::public()).map(|client| (client, None));
-    let built = built.or_else(|e| Ok((build(http::direct())?, Some(reason(e)))));
-    built.map_err(|e| failed(url, &reason(e)))
+    match build(http::public()) {
+        Ok(client) => Ok(HttpClient {
+            client,
+            https_error: None,
+        }),
+        // Plain HTTP also works on a machine without a certificate store.
+        Err(tls_error) => Ok(HttpClient {
+            client: build(http::direct()).map_err(|e| download_error(url, &reason(e)))?,
+            https_error: Some(reason(tls_error)),
+        }),
+    }
 }
 
 /// The text as a URL, if it begins with `http://` or `https://`.
-pub fn url(text: &str) -> Option<Url> {
+pub fn parse_url(text: &str) -> Option<Url> {
     let scheme = text.split_once("://")?.0.to_ascii_lowercase();
-    matches!(scheme.as_str(), "http" | "https").then(|| text.parse().ok())?
+    match scheme.as_str() {
+        "http" | "https" => text.parse().ok(),
+        _ => None,
+    }
 }
 
 /// The URL without user, password and query, which may be secrets.
-pub fn shown(url: &Url) -> String {
+pub fn redact_url(url: &Url) -> String {
     let port = url
         .port()
         .map(|port| format!(":{port}"))
@@ -199,8 +221,8 @@ pub fn shown(url: &Url) -> String {
 }
 
 /// The error for an answer that is no success.
-pub fn refused(url: &Url, status: StatusCode) -> Fault {
-    let fault = failed(url, &format!("the server answers {}", status.as_u16()));
+pub fn status_error(url: &Url, status: StatusCode) -> Fault {
+    let fault = download_error(url, &format!("the server answers {}", status.as_u16()));
     if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
         return fault;
     }
@@ -214,7 +236,7 @@ pub fn credentials_hint(url: &Url) -> String {
     )
 }
 
-pub fn too_large(file: &str, limit: u64) -> Fault {
+pub fn too_large_error(file: &str, limit: u64) -> Fault {
     Fault::new(
         Code::ARCHIVE_TOO_LARGE,
         format!("{file}: the file exceeds the limit of {limit} bytes"),
@@ -226,8 +248,8 @@ fn reason(error: reqwest::Error) -> String {
     http::reason(&error.without_url())
 }
 
-pub fn failed(url: &Url, why: &str) -> Fault {
-    Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", shown(url)))
+pub fn download_error(url: &Url, why: &str) -> Fault {
+    Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", redact_url(url)))
         .hint("check the address with curl -fL; or download the file and pass its path")
 }
 
@@ -237,30 +259,30 @@ pub fn file_name(url: &Url) -> Option<String> {
     let name = percent_encoding::percent_decode_str(last)
         .decode_utf8()
         .ok()?;
-    let known = [".rock", ".rockspec", ".tar.gz", ".tgz", ".tar", ".zip"]
+    let has_known_ending = [".rock", ".rockspec", ".tar.gz", ".tgz", ".tar", ".zip"]
         .iter()
         .any(|end| name.ends_with(end));
-    (known && !name.contains(['/', '\0'])).then(|| name.into_owned())
+    (has_known_ending && !name.contains(['/', '\0'])).then(|| name.into_owned())
 }
 
 /// Checks a file against --sha256.
-pub fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
+pub fn check_file_digest(path: &Path, expected: Digest) -> Result<(), Fault> {
     let bytes = std::fs::read(path).map_err(|e| {
         Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()))
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;
-    compare(
+    check_digest(
         &path.file_name().unwrap_or_default().to_string_lossy(),
         Digest::of(&bytes),
-        wanted,
+        expected,
     )
 }
 
-pub fn compare(file: &str, found: Digest, wanted: Digest) -> Result<(), Fault> {
-    if found == wanted {
+pub fn check_digest(file: &str, actual: Digest, expected: Digest) -> Result<(), Fault> {
+    if actual == expected {
         return Ok(());
     }
-    let message = format!("{file} has the digest {found}, not {wanted}; nothing was changed");
+    let message = format!("{file} has the digest {actual}, not {expected}; nothing was changed");
     Err(Fault::new(Code::SHA256_MISMATCH, message)
         .hint("compare with the publisher's checksum, and download the file again"))
 }
@@ -271,7 +293,7 @@ mod tests {
 
     #[test]
     fn the_path_names_the_file_and_secrets_are_not_shown() {
-        for (text, name, seen) in [
+        for (text, name, redacted) in [
             (
                 "http://repo.lan/rocks/a-1.0-1.all.rock?token=x",
                 Some("a-1.0-1.all.rock"),
@@ -293,13 +315,11 @@ mod tests {
                 "http://repo.lan/..%2Fa.zip",
             ),
         ] {
-            let url = url(text).unwrap();
-            assert_eq!(
-                (file_name(&url).as_deref(), shown(&url).as_str()),
-                (name, seen)
-            );
+            let url = parse_url(text).unwrap();
+            assert_eq!(file_name(&url).as_deref(), name);
+            assert_eq!(redact_url(&url), redacted);
         }
-        assert!(url("./http/x.rock").is_none());
-        assert!(url("ftp://a/b.rock").is_none());
+        assert!(parse_url("./http/x.rock").is_none());
+        assert!(parse_url("ftp://a/b.rock").is_none());
     }
 }

@@ -1,11 +1,18 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
+//!
+//! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
+//!   sources, they are fetched too. If it is a bundle, it becomes the only rocks server.
+//! - A rock that has a plugin is downloaded. One that is a library is only noted, because the solver
+//!   chooses its version later.
+//!
+//! With an existing lock file, every download must match the lock.
 
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_ARTIFACT;
-use kctl_package::{LoadOptions, sources_of};
+use kctl_package::{LoadOptions, RockspecInfo, sources_of};
 use kctl_rocks::{Lock, LockedDownload, Requirement, RockFile, RockVersion, bundle};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -13,12 +20,14 @@ use kctl_shared::fault::Fault;
 use reqwest::Url;
 
 use crate::origins::Origins;
-use crate::rocks::{self, Catalog, LockFile, Offer, PUBLIC, Published, Rock, Server, Servers};
+use crate::rocks::{
+    self, Catalog, LockFile, Offer, PUBLIC_SERVER, PublishedRock, Rock, Server, Servers,
+};
 use crate::{Host, Options, PluginChoice, Reference, Request, Source, download};
 
 /// The sources on disk. Dropping this deletes the downloads.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchedSources {
     pub(super) options: Options,
     /// In the order of the command, but a plugin comes first.
     pub(super) sources: Vec<Source>,
@@ -28,10 +37,24 @@ pub struct Fetched {
     pub(super) lock: Lock,
     pub(super) catalog: Catalog,
     pub(super) origins: Origins,
-    /// Libraries that the command names, each with the path of the source before it.
-    pub(super) libraries: Vec<(Option<PathBuf>, Requirement)>,
+    pub(super) libraries: Vec<NamedLibrary>,
     /// Where to write the lock, once the command has succeeded.
     pub lock_path: Option<PathBuf>,
+}
+
+/// A library that the command names as a rock.
+#[derive(Debug)]
+pub(super) struct NamedLibrary {
+    /// The path of the source before it on the command line, whose plugin gets the library.
+    pub owner: Option<PathBuf>,
+    pub requirement: Requirement,
+}
+
+/// What a named rock may turn out to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RockRole {
+    Plugin,
+    PluginOrLibrary,
 }
 
 #[derive(Debug)]
@@ -47,7 +70,7 @@ impl From<Fault> for FetchError {
     }
 }
 
-impl Fetched {
+impl FetchedSources {
     pub async fn new(request: Request, host: &'static dyn Host) -> Result<Self, FetchError> {
         let Request {
             options,
@@ -64,26 +87,29 @@ impl Fetched {
             rocks: Vec::new(),
             libraries: Vec::new(),
         };
-        fetched.origins.aim_at(&fetched.options.choice);
+        fetched.origins.set_target(&fetched.options.choice);
         fetched
             .lock
             .provided
             .extend(fetched.options.provided.iter().cloned());
         fetched.read_lock(&references)?;
 
-        let several = references.len() > 1;
+        let has_several_sources = references.len() > 1;
         for (reference, choices) in references {
             if let Some(choice) = choices.first() {
-                fetched.origins.aim_at(choice);
+                fetched.origins.set_target(choice);
             }
 
             match reference {
                 Reference::Path(path) => fetched.add_file(path, None).await?,
                 Reference::Url(url) => fetched.add_url(&url).await?,
                 Reference::Rock(wanted) => {
-                    fetched
-                        .add_rock(wanted, several && choices.is_empty())
-                        .await?
+                    let role = if has_several_sources && choices.is_empty() {
+                        RockRole::PluginOrLibrary
+                    } else {
+                        RockRole::Plugin
+                    };
+                    fetched.add_rock(wanted, role).await?
                 }
             }
             if let Some(last) = fetched.sources.last_mut() {
@@ -91,28 +117,30 @@ impl Fetched {
             }
         }
 
-        if several {
+        if has_several_sources {
             fetched.begin_with_plugin().await?;
         }
         Ok(fetched)
     }
 
+    /// Makes a plugin the first source, and gives it the libraries that were named before any source.
     async fn begin_with_plugin(&mut self) -> Result<(), Fault> {
-        let begins_with_name = matches!(self.libraries.first(), Some((None, _)));
+        let begins_with_name = self
+            .libraries
+            .first()
+            .is_some_and(|library| library.owner.is_none());
         if !self.put_plugins_first() && begins_with_name {
-            // The first name is meant as the plugin. Its error says why it is none.
-            let (_, first) = self.libraries.remove(0);
+            // No source is a plugin. Treat the first name as one, so that packing says why it is not.
+            let first = self.libraries.remove(0);
             let mut others = std::mem::take(&mut self.sources).into_iter();
-            self.add_plugin(&first).await?;
+            self.add_plugin(&first.requirement).await?;
             let second = others.next();
             self.sources.extend(others.chain(second));
         }
-        for (before, _) in self
-            .libraries
-            .iter_mut()
-            .filter(|(before, _)| before.is_none())
-        {
-            *before = self.sources.first().map(|source| source.path.clone());
+        for library in &mut self.libraries {
+            if library.owner.is_none() {
+                library.owner = self.sources.first().map(|source| source.path.clone());
+            }
         }
         Ok(())
     }
@@ -132,6 +160,7 @@ impl Fetched {
         lock
     }
 
+    /// Reads the file of `--lock`, if it exists. It then fixes every rock, and is not written again.
     fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
         let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else {
             return Ok(());
@@ -139,6 +168,8 @@ impl Fetched {
         let label = format!("the lock {}", path.display());
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
         self.lock.provided.extend(lock.provided.iter().cloned());
+
+        // An upgrade keeps only the lock's servers. It must name all that the lock was made for.
         if self.options.renews_lock {
             self.origins
                 .others
@@ -156,7 +187,7 @@ impl Fetched {
                 lock,
                 is_bundled: false,
             }
-            .mismatch(&format!("its command also named {other}")));
+            .mismatch_error(&format!("its command also named {other}")));
         }
 
         if !self.catalog.servers.is_named() && !lock.rocks.is_empty() {
@@ -177,14 +208,19 @@ impl Fetched {
         Ok(())
     }
 
-    fn source(&self, path: PathBuf) -> Source {
+    fn new_source(&self, path: PathBuf) -> Source {
         Source::new(path, self.options.clone(), self.servers().host)
     }
 
     async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
-        let shown = download::shown(url);
-        self.servers().host.fetching(&shown);
-        let answer = self.catalog.servers.http.file(url, MAX_ARTIFACT).await?;
+        let redacted_url = download::redact_url(url);
+        self.servers().host.report_download(&redacted_url);
+        let answer = self
+            .catalog
+            .servers
+            .http
+            .fetch_file(url, MAX_ARTIFACT)
+            .await?;
 
         let sha256 = Digest::of(&answer.body);
         if let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) {
@@ -192,49 +228,44 @@ impl Fetched {
                 .lock
                 .downloads
                 .iter()
-                .find(|download| download.url == shown);
-            let locked =
-                locked.ok_or_else(|| file.mismatch(&format!("it does not have {shown}")))?;
-            file.check(&format!("the digest of {shown}"), &sha256, &locked.sha256)?;
+                .find(|download| download.url == redacted_url);
+            let locked = locked
+                .ok_or_else(|| file.mismatch_error(&format!("it does not have {redacted_url}")))?;
+            file.check(
+                &format!("the digest of {redacted_url}"),
+                &sha256,
+                &locked.sha256,
+            )?;
         }
-        self.lock
-            .downloads
-            .push(LockedDownload { url: shown, sha256 });
+        self.lock.downloads.push(LockedDownload {
+            url: redacted_url,
+            sha256,
+        });
 
         // If the URL names no file, the last redirect may.
         let name = download::file_name(url).or_else(|| download::file_name(&answer.url));
         let path = self
             .catalog
             .store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
-        self.add_file(path, Some(Server::around(url))).await
+        self.add_file(path, Some(Server::from_file_url(url))).await
     }
 
     /// `server`: where the file was downloaded from.
     async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
-        if let Some(wanted) = self.options.sha256.filter(|_| self.sources.is_empty()) {
-            download::check(&path, wanted)?;
+        // --sha256 is about the first source.
+        if self.sources.is_empty()
+            && let Some(wanted) = self.options.sha256
+        {
+            download::check_file_digest(&path, wanted)?;
         }
 
-        let mut source = self.source(path.clone());
+        let mut source = self.new_source(path.clone());
         source.is_download = server.is_some();
         if rocks::is_rockspec(&path) && (source.is_download || self.lacks_sources(&source)) {
             let server = server.unwrap_or_else(|| Server::directory(&path.with_file_name(".")));
             return Ok(self.add_rockspec(&path, server).await?);
         }
-        // Packing reports a path that cannot be read.
-        let file = Some(&path)
-            .filter(|path| path.is_file())
-            .and_then(|path| File::open(path).ok());
-        let bundled = file
-            .map_or(Ok(None), |file| bundle::read(BufReader::new(file)))
-            .map_err(|e| {
-                Fault::new(
-                    Code::ARCHIVE_CORRUPT,
-                    format!("the bundle {} is damaged: {e}", path.display()),
-                )
-                .hint("copy it again")
-            })?;
-        match bundled {
+        match read_bundle(&path)? {
             Some(files) => self.add_bundle(&path, files).await?,
             None => self.sources.push(source),
         }
@@ -245,7 +276,8 @@ impl Fetched {
     fn lacks_sources(&self, source: &Source) -> bool {
         let rockspec = &source.path;
         let lua = self.catalog.lua();
-        let (Ok(info), Ok(home)) = (rocks::describe(rockspec, lua), sources_of(rockspec, lua))
+        let (Ok(info), Ok(sources_dir)) =
+            (rocks::describe(rockspec, lua), sources_of(rockspec, lua))
         else {
             return false;
         };
@@ -260,37 +292,15 @@ impl Fetched {
                 .is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
         }
 
-        // An unpacked source rock has its sources in a directory beside the rockspec. Other projects may be there too.
-        let is_remote = info.source.url.contains("://") && !info.source.url.starts_with("file://");
-        let is_own = |directory: &PathBuf| {
-            let name = directory
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .to_lowercase();
-            let named = [
-                Some(&info.source.url),
-                info.source.dir.as_ref(),
-                Some(&info.name),
-            ]
+        // An unpacked source rock has its sources in a directory beside the rockspec.
+        let entries = std::fs::read_dir(&sources_dir)
             .into_iter()
+            .flatten()
             .flatten();
-            let mut words = named
-                .flat_map(|text| text.split('/'))
-                .map(|word| word.trim_end_matches(".git").to_lowercase());
-            !is_remote
-                || words.any(|word| {
-                    word == name
-                        || word.starts_with(&format!("{name}."))
-                        || name.starts_with(&format!("{word}-"))
-                })
-        };
-        let below = std::fs::read_dir(&home)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        let mut bases = std::iter::once(home.clone()).chain(below.filter(is_own));
+        let subdirectories = entries
+            .map(|entry| entry.path())
+            .filter(|directory| may_hold_sources(directory, &info));
+        let mut bases = std::iter::once(sources_dir.clone()).chain(subdirectories);
         !bases.any(|base| info.files.iter().any(|file| base.join(file).exists()))
     }
 
@@ -308,12 +318,12 @@ impl Fetched {
         self.catalog.add(
             &name,
             Offer { server, file },
-            &std::fs::read(path).map_err(io)?,
+            &std::fs::read(path).map_err(io_error)?,
         )?;
 
-        let rock = self.catalog.complete(&name, &version, "").await?;
+        let rock = self.catalog.fetch_with_sources(&name, &version, "").await?;
         let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
-        let published = is_plugin.then(|| Published {
+        let published = is_plugin.then(|| PublishedRock {
             origin: None,
             ..rock.published()
         });
@@ -352,7 +362,7 @@ impl Fetched {
                 lock,
                 is_bundled: true,
             }
-            .mismatch("it names no plugin")
+            .mismatch_error("it names no plugin")
             .into());
         }
 
@@ -360,7 +370,7 @@ impl Fetched {
         files
             .iter()
             .try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes))
-            .map_err(io)?;
+            .map_err(io_error)?;
         self.catalog
             .servers
             .replace(vec![Server::bundle(name, directory)]);
@@ -372,16 +382,12 @@ impl Fetched {
         });
 
         for wanted in requested {
-            self.add_rock(wanted, true).await?;
+            self.add_rock(wanted, RockRole::PluginOrLibrary).await?;
         }
         Ok(self.begin_with_plugin().await?)
     }
 
-    async fn add_rock(
-        &mut self,
-        wanted: Requirement,
-        may_be_library: bool,
-    ) -> Result<(), FetchError> {
+    async fn add_rock(&mut self, wanted: Requirement, role: RockRole) -> Result<(), FetchError> {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
             let hint = "a node can have only one version of a rock";
@@ -394,12 +400,12 @@ impl Fetched {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
 
-        if may_be_library && !self.is_plugin(&wanted).await? {
+        if role == RockRole::PluginOrLibrary && !self.is_plugin(&wanted).await? {
             // The solver chooses its version.
-            self.libraries.push((
-                self.sources.last().map(|source| source.path.clone()),
-                wanted,
-            ));
+            self.libraries.push(NamedLibrary {
+                owner: self.sources.last().map(|source| source.path.clone()),
+                requirement: wanted,
+            });
             return Ok(());
         }
         Ok(self.add_plugin(&wanted).await?)
@@ -409,15 +415,14 @@ impl Fetched {
         let version = self.choose(wanted).await?;
         let rock = self
             .catalog
-            .complete(&wanted.full_name(), &version, "")
+            .fetch_with_sources(&wanted.full_name(), &version, "")
             .await?;
         let is_bundled = rock.server.is_bundle();
-        if let Some(sha256) = self
-            .options
-            .sha256
-            .filter(|_| self.sources.is_empty() && !is_bundled)
+        if self.sources.is_empty()
+            && !is_bundled
+            && let Some(sha256) = self.options.sha256
         {
-            download::compare(&rock.entry.file, rock.entry.sha256, sha256)?;
+            download::check_digest(&rock.entry.file, rock.entry.sha256, sha256)?;
         }
         let published = rock.published();
         self.push_rock(rock, Some(published));
@@ -425,17 +430,18 @@ impl Fetched {
     }
 
     async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
-        // A typing mistake in a path must not fetch a stranger's rock from the default server.
+        // A mistyped `DIR/NAME` must not fetch an unrelated rock `USER/NAME` from the default server.
         let name = wanted.full_name();
-        let is_unasked = wanted.is_any() && !self.catalog.servers.is_named();
-        if is_unasked
+        let may_be_mistyped_path = wanted.is_any() && !self.catalog.servers.is_named();
+        if may_be_mistyped_path
             && wanted
                 .namespace
                 .as_ref()
                 .is_some_and(|user| Path::new(user).is_dir())
         {
-            let hint =
-                format!("correct the path; for the rock of that name, add --rocks-server {PUBLIC}");
+            let hint = format!(
+                "correct the path; for the rock of that name, add --rocks-server {PUBLIC_SERVER}"
+            );
             return Err(Fault::new(
                 Code::SOURCE_UNREADABLE,
                 format!("{name}: no such file or directory"),
@@ -448,7 +454,7 @@ impl Fetched {
             .await
             .map_err(|fault| match fault.code {
                 // The user may have meant a path, and not expect a download at all.
-                Code::DOWNLOAD_FAILED if is_unasked => {
+                Code::DOWNLOAD_FAILED if may_be_mistyped_path => {
                     let message = format!(
                         "{name} is no file here, and the rocks server failed: {}",
                         fault.message
@@ -461,33 +467,25 @@ impl Fetched {
     }
 
     async fn is_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
-        if self
-            .catalog
-            .lock
-            .as_ref()
-            .is_some_and(|file| file.lock.rock(&wanted.name).is_none())
+        if let Some(file) = &self.catalog.lock
+            && file.lock.rock(&wanted.name).is_none()
         {
             return Ok(false);
         }
         let name = wanted.full_name();
         let version = self.choose(wanted).await?;
-        if self
-            .catalog
-            .fetch(&name, &version)
-            .await?
-            .info
-            .needs_build
-            .is_some()
-        {
+        let rock = self.catalog.fetch(&name, &version).await?;
+        if rock.info.needs_build.is_some() {
             return Ok(false);
         }
-        let rock = self.catalog.complete(&name, &version, "").await?;
+        let rock = self.catalog.fetch_with_sources(&name, &version, "").await?;
         Ok(self.has_plugin(&rock))
     }
 
-    fn push_rock(&mut self, rock: Rock, published: Option<Published>) {
-        let mut source = self.source(rock.path.clone());
-        (source.is_download, source.published) = (true, published);
+    fn push_rock(&mut self, rock: Rock, published: Option<PublishedRock>) {
+        let mut source = self.new_source(rock.path.clone());
+        source.is_download = true;
+        source.published = published;
         self.sources.push(source);
         self.rocks.push(rock);
     }
@@ -498,7 +496,46 @@ impl Fetched {
     }
 }
 
-fn io(error: std::io::Error) -> Fault {
+/// `None` if the path is not a bundle, or cannot be opened; packing reports the latter.
+fn read_bundle(path: &Path) -> Result<Option<bundle::Files>, Fault> {
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let Ok(file) = File::open(path) else {
+        return Ok(None);
+    };
+    bundle::read(BufReader::new(file)).map_err(|e| {
+        let message = format!("the bundle {} is damaged: {e}", path.display());
+        Fault::new(Code::ARCHIVE_CORRUPT, message).hint("copy it again")
+    })
+}
+
+/// Whether a directory beside a rockspec may have its sources. Other projects may be there too, so
+/// for remote sources its name must resemble a part of their URL, `source.dir` or the rock's name.
+fn may_hold_sources(directory: &Path, info: &RockspecInfo) -> bool {
+    let url = &info.source.url;
+    if !url.contains("://") || url.starts_with("file://") {
+        return true;
+    }
+
+    let name = directory
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .to_lowercase();
+    [Some(url), info.source.dir.as_ref(), Some(&info.name)]
+        .into_iter()
+        .flatten()
+        .flat_map(|text| text.split('/'))
+        .map(|word| word.trim_end_matches(".git").to_lowercase())
+        .any(|word| {
+            word == name
+                || word.starts_with(&format!("{name}."))
+                || name.starts_with(&format!("{word}-"))
+        })
+}
+
+fn io_error(error: std::io::Error) -> Fault {
     Fault::new(Code::IO, error.to_string())
 }
 

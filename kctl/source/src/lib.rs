@@ -1,9 +1,9 @@
 //! Turns the paths, URLs and names of rocks in a command into packed plugins.
 //!
-//! ```text
-//! Request ─▶ fetch: files on disk ─▶ plugins: one Source each ─▶ dependencies: adds their rocks ─▶ Source::pack
-//!               └─ rocks, download                                   └─ Destination: the Kongs, the installed plugins
-//! ```
+//! 1. [`FetchedSources::new`] puts the sources of a [`Request`] on disk (`fetch`, `rocks`, `download`).
+//! 2. [`FetchedSources::each_plugin`] makes one [`Source`] for each plugin (`plugins`).
+//! 3. [`FetchedSources::add_dependencies`] adds the rocks that the [`Destination`] lacks (`dependencies`).
+//! 4. [`Source::pack`] makes the package.
 //!
 //! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the [`Host`]. Each source is read once,
 //! however many steps look at it.
@@ -26,11 +26,11 @@ use kctl_package::Evaluator;
 use kctl_shared::fault::Fault;
 
 pub use dependencies::{Destination, Resolution};
-pub use fetch::{FetchError, Fetched};
+pub use fetch::{FetchError, FetchedSources};
 pub use origins::find_installed;
 pub use reference::Reference;
 pub use request::{Options, PluginChoice, Request};
-pub use rocks::{Config, Offer, PUBLIC, Rock, Server, Servers, describe, is_rockspec};
+pub use rocks::{Config, Offer, PUBLIC_SERVER, Rock, Server, Servers, describe, is_rockspec};
 pub use source::Source;
 
 /// The program that uses this crate.
@@ -43,8 +43,8 @@ pub trait Host: std::fmt::Debug {
     fn config(&self) -> Result<Config, Fault>;
 
     /// Reports that a download begins.
-    fn fetching(&self, url: &str);
+    fn report_download(&self, url: &str);
 
     /// Warns of a server or file that the command does without.
-    fn skipped(&self, what: &str);
+    fn report_skipped(&self, what: &str);
 }

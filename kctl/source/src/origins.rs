@@ -1,4 +1,6 @@
 //! Keeps the rocks of an installed plugin on the servers that they came from, whichever command replaces the plugin.
+//!
+//! That server is the rock's *origin*. Another server may have an unrelated rock of the same name.
 
 use kctl_rocks::Requirement;
 use kctl_shared::fault::Fault;
@@ -37,7 +39,7 @@ pub(super) struct Origins {
 
 impl Origins {
     /// Says which plugin the next rock replaces.
-    pub fn aim_at(&mut self, choice: &PluginChoice) {
+    pub fn set_target(&mut self, choice: &PluginChoice) {
         self.target = choice.instance.clone().or(choice.name.clone());
     }
 
@@ -48,7 +50,8 @@ impl Origins {
             return Ok(());
         }
 
-        // Instances of one rock may come from different servers.
+        // Instances of one rock may come from different servers. Prefer the plugin that is being
+        // replaced, then one that the rock is named after.
         let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
         plugins.sort_by_key(|plugin| {
             (
@@ -59,16 +62,16 @@ impl Origins {
         let is_wanted = |origin: &&RockOrigin| wanted.accepts(&origin.rock);
         for plugin in &plugins {
             if let Some(origin) = plugin.origin.as_ref().filter(is_wanted) {
-                return servers.follow(origin, &plugin.libraries);
+                return servers.follow_release(origin, &plugin.libraries);
             }
         }
-        let mut known = plugins
+        let mut origins = plugins
             .iter()
             .flat_map(|plugin| &plugin.libraries)
             .chain(&self.others);
-        known
+        origins
             .find(is_wanted)
-            .map_or(Ok(()), |origin| servers.remember(origin))
+            .map_or(Ok(()), |origin| servers.pin_to_origin(origin))
     }
 
     /// Binds the libraries of the plugins that the command replaces.
@@ -77,10 +80,10 @@ impl Origins {
         replaced: &[PluginView],
         servers: &mut Servers,
     ) -> Result<(), Fault> {
-        let mut known = replaced
+        let mut origins = replaced
             .iter()
             .flat_map(|plugin| &plugin.libraries)
             .chain(&self.others);
-        known.try_for_each(|origin| servers.remember(origin))
+        origins.try_for_each(|origin| servers.pin_to_origin(origin))
     }
 }

@@ -11,7 +11,7 @@ use reqwest::Url;
 use crate::download;
 
 /// A word with one of these endings is a path, even if there is no such file.
-const ENDINGS: [&str; 12] = [
+const FILE_ENDINGS: [&str; 12] = [
     ".rock",
     ".rockspec",
     ".tar",
@@ -41,39 +41,41 @@ impl Reference {
     pub fn parse(word: &Path, directory: &Path) -> Result<Self, Fault> {
         let text = word.to_str().unwrap_or_default();
         let path = directory.join(word);
-        if let Some(url) = download::url(text) {
+        if let Some(url) = download::parse_url(text) {
             return Ok(Self::Url(url));
         }
-        let has_ending = ENDINGS
+        let has_ending = FILE_ENDINGS
             .iter()
             .any(|ending| text.to_lowercase().ends_with(ending));
-        // A path may exist below a directory that the user cannot enter.
-        let is_hidden =
-            |e: std::io::Error| e.kind() == ErrorKind::PermissionDenied && text.contains('/');
-        if has_ending || path.symlink_metadata().err().is_none_or(is_hidden) {
+        let may_exist = match path.symlink_metadata() {
+            Ok(_) => true,
+            // A path may exist below a directory that the user cannot enter.
+            Err(error) => error.kind() == ErrorKind::PermissionDenied && text.contains('/'),
+        };
+        if has_ending || may_exist {
             return Ok(Self::Path(path));
         }
         Ok(Self::rock(text)?.map_or(Self::Path(path), Self::Rock))
     }
 
-    /// Reads the words of a command, in which a version may follow a name. `one` reads any other word.
+    /// Reads the words of a command, in which a version may follow a name. `parse_word` reads any other word.
     ///
     /// # Errors
-    /// Those of `one`; `SOURCE_UNREADABLE` for a version after anything but a name.
+    /// Those of `parse_word`; `SOURCE_UNREADABLE` for a version after anything but a name.
     pub fn parse_all<'a>(
         words: impl IntoIterator<Item = &'a Path>,
-        mut one: impl FnMut(&Path) -> Result<Self, Fault>,
+        mut parse_word: impl FnMut(&Path) -> Result<Self, Fault>,
     ) -> Result<Vec<Self>, Fault> {
         let mut references = Vec::new();
         for word in words {
-            match (references.last_mut(), word.to_str().and_then(version)) {
+            match (references.last_mut(), word.to_str().and_then(parse_version)) {
                 (Some(Self::Rock(rock)), Some(version)) if rock.is_any() => {
                     *rock = Requirement::exactly(&rock.full_name(), version);
                 }
-                (Some(before), Some(version)) if !word.exists() => {
-                    return Err(stray_version(before, &version));
+                (Some(previous), Some(version)) if !word.exists() => {
+                    return Err(misplaced_version_error(previous, &version));
                 }
-                _ => references.push(one(word)?),
+                _ => references.push(parse_word(word)?),
             }
         }
         Ok(references)
@@ -105,7 +107,7 @@ impl Reference {
 }
 
 /// The word as a version, unless it looks like a name such as `30log` or like a file.
-fn version(word: &str) -> Option<RockVersion> {
+fn parse_version(word: &str) -> Option<RockVersion> {
     let first = word.split(['.', '-']).next()?;
     let number = first.strip_prefix('v').unwrap_or(first);
     let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
@@ -113,13 +115,17 @@ fn version(word: &str) -> Option<RockVersion> {
         word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-'),
         "scm" | "dev" | "cvs"
     );
-    let is_file = ENDINGS.iter().any(|ending| word.ends_with(ending));
-    RockVersion::parse(word).filter(|_| (is_number || is_branch) && !is_file)
+    let is_file = FILE_ENDINGS.iter().any(|ending| word.ends_with(ending));
+    if (is_number || is_branch) && !is_file {
+        RockVersion::parse(word)
+    } else {
+        None
+    }
 }
 
-fn stray_version(before: &Reference, version: &RockVersion) -> Fault {
+fn misplaced_version_error(previous: &Reference, version: &RockVersion) -> Fault {
     let message = format!("{version} is no file, and a version can only follow the name of a rock");
-    let hint = match before {
+    let hint = match previous {
         Reference::Path(path) if path.to_str().is_some_and(is_full_name) && path.exists() => {
             format!(
                 "{0} exists here, so kctl took it as a path; for the rock write {0}@{version}",
@@ -143,14 +149,14 @@ mod tests {
             let all = Reference::parse_all(line.split(' ').map(Path::new), |word| {
                 Reference::parse(word, directory.path())
             });
-            let shown = |reference: &Reference| match reference {
+            let describe = |reference: &Reference| match reference {
                 Reference::Path(_) => "path".to_owned(),
                 Reference::Url(_) => "url".to_owned(),
                 Reference::Rock(rock) => rock.to_string(),
             };
             all.map_or_else(
                 |fault| fault.code.to_string(),
-                |all| all.iter().map(shown).collect::<Vec<_>>().join("; "),
+                |all| all.iter().map(describe).collect::<Vec<_>>().join("; "),
             )
         };
 

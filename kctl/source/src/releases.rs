@@ -1,4 +1,7 @@
-//! The releases of the cluster whose modules bind the solver.
+//! Rules out versions of a library that conflict with releases in the cluster.
+//!
+//! All plugins of a Kong share one Lua path. So if two releases have the same module, it must have
+//! the same content in both.
 
 use std::collections::BTreeSet;
 
@@ -10,66 +13,68 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
 #[derive(Debug)]
-pub(super) struct Releases {
-    /// Those with the versions that the command asks for.
-    earlier: Vec<OtherRelease>,
-    /// Those of the plugins that the command leaves alone.
-    staying: Vec<OtherRelease>,
+pub(super) struct ClusterReleases {
+    /// The cluster's releases with the versions that the command installs.
+    same_version: Vec<OtherRelease>,
+    /// The releases of the installed plugins that the command does not replace.
+    unchanged: Vec<OtherRelease>,
     group: String,
-    /// The staying plugins that have ruled out a version of a rock.
-    in_the_way: BTreeSet<String>,
+    /// The plugins of `unchanged` that have ruled out a version of a rock.
+    conflicting_plugins: BTreeSet<String>,
 }
 
-impl Releases {
-    pub fn new(earlier: Vec<OtherRelease>, staying: &[PluginView]) -> Self {
+impl ClusterReleases {
+    pub fn new(same_version: Vec<OtherRelease>, unchanged: &[PluginView]) -> Self {
         Self {
-            earlier,
-            staying: staying.iter().map(OtherRelease::from).collect(),
-            group: staying
+            same_version,
+            unchanged: unchanged.iter().map(OtherRelease::from).collect(),
+            group: unchanged
                 .first()
                 .map(|plugin| plugin.group.clone())
                 .unwrap_or_default(),
-            in_the_way: BTreeSet::new(),
+            conflicting_plugins: BTreeSet::new(),
         }
     }
 
     /// Why a rock does not fit these releases.
-    pub fn clash(&mut self, contents: &RockContents) -> Option<String> {
-        let differs = |(path, sha256): &&(String, String)| {
-            contents
-                .modules
-                .iter()
-                .any(|(own, bytes)| own == path && Digest::of(bytes).to_string() != *sha256)
-        };
-        let why = |other: &OtherRelease| {
-            let (path, _) = other.modules.iter().find(differs)?;
-            Some(format!(
-                "{path} differs from that of {} {} in the cluster",
-                other.plugin, other.version
-            ))
-        };
-        self.in_the_way.extend(
-            self.staying
-                .iter()
-                .filter(|other| why(other).is_some())
-                .map(|other| other.plugin.clone()),
-        );
-        self.earlier.iter().chain(&self.staying).find_map(why)
+    pub fn find_conflict(&mut self, contents: &RockContents) -> Option<String> {
+        for release in &self.unchanged {
+            if describe_conflict(contents, release).is_some() {
+                self.conflicting_plugins.insert(release.plugin.clone());
+            }
+        }
+        self.same_version
+            .iter()
+            .chain(&self.unchanged)
+            .find_map(|release| describe_conflict(contents, release))
     }
 
     /// Names the plugins that have to change together with the `replaced` ones.
-    pub fn advise(&self, fault: Fault, replaced: &[PluginView]) -> Fault {
-        if fault.code != Code::DEPENDENCY_CONFLICT || self.in_the_way.is_empty() {
+    pub fn add_conflict_hint(&self, fault: Fault, replaced: &[PluginView]) -> Fault {
+        if fault.code != Code::DEPENDENCY_CONFLICT || self.conflicting_plugins.is_empty() {
             return fault;
         }
         let all = replaced
             .iter()
             .map(|plugin| &plugin.name)
-            .chain(&self.in_the_way);
+            .chain(&self.conflicting_plugins);
         let names = all.map(String::as_str).collect::<Vec<_>>().join(" ");
         fault.hint(format!(
             "plugins that share a library change it together: name all their sources in one install, or run kctl plugin upgrade {names}{}",
             group_flag(&self.group)
         ))
     }
+}
+
+/// Names the first module that both have, but with different content.
+fn describe_conflict(rock: &RockContents, release: &OtherRelease) -> Option<String> {
+    let (path, _) = release.modules.iter().find(|(path, sha256)| {
+        rock.modules
+            .iter()
+            .any(|(rock_path, bytes)| rock_path == path && Digest::of(bytes).to_string() != *sha256)
+    })?;
+    Some(format!(
+        "{path} differs from that of {} {} in the cluster",
+        release.plugin, release.version
+    ))
 }

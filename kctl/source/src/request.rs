@@ -14,7 +14,7 @@ use crate::{Destination, Reference};
 #[derive(Debug)]
 pub struct Request {
     pub(crate) options: Options,
-    /// Each with the plugins to make of it, instead of the one that `options` describe.
+    /// The sources, each with the plugins to pack from it. An empty list means `options.choice`.
     pub(crate) references: Vec<(Reference, Vec<PluginChoice>)>,
     pub(crate) origins: Origins,
 }
@@ -83,7 +83,10 @@ impl Request {
     }
 
     /// Reads where the installed rocks came from, if the command names a rock.
-    pub async fn replacing(mut self, destination: &impl Destination) -> Result<Self, Fault> {
+    pub async fn with_installed_origins(
+        mut self,
+        destination: &impl Destination,
+    ) -> Result<Self, Fault> {
         if self
             .references
             .iter()

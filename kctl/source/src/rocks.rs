@@ -1,21 +1,24 @@
 //! The client of rocks servers. The formats and the solver are in `kctl-rocks`; nodes never talk to a server.
 //!
-//! ```text
-//! server ── manifests, cached ──▶ index ──▶ servers ── which file, from where ──▶ catalog ── checks the lock ──▶ a rock on disk
-//!                                              └── fallback: when to go on           └── rockspec: its `source.url`
-//! ```
+//! - [`server`] reads the files of one server; [`cache`] keeps its manifests (lists of rocks), and
+//!   [`index`] holds what a command has read of them.
+//! - [`servers`] decides which server supplies a rock, and [`fallback`] when it may skip a failed one.
+//! - [`catalog`] puts each rock on disk and checks it against the lock. For a bare rockspec,
+//!   [`rockspec`] and [`git`] fetch the sources.
 
 mod cache;
 mod catalog;
 mod fallback;
 mod git;
 mod index;
+mod lock_file;
 mod rockspec;
 mod server;
 mod servers;
 
 pub use catalog::{
-    Catalog, LockFile, Published, Rock, describe, is_rockspec, origin, requirements,
+    Catalog, PublishedRock, Rock, describe, is_rockspec, origin, parse_requirements,
 };
+pub use lock_file::LockFile;
 pub use server::Server;
-pub use servers::{Config, Offer, PUBLIC, Servers};
+pub use servers::{Config, Offer, PUBLIC_SERVER, Servers};

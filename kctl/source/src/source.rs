@@ -11,7 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::RockOrigin;
 
-use crate::rocks::Published;
+use crate::rocks::PublishedRock;
 use crate::{Host, Options, PluginChoice, build};
 
 #[derive(Clone, Debug)]
@@ -21,25 +21,25 @@ pub struct Source {
     pub is_download: bool,
     pub options: Options,
     /// Set for the rock of a server.
-    pub(crate) published: Option<Published>,
-    /// The plugins to make of it, instead of the one that `options` describe.
+    pub(crate) published: Option<PublishedRock>,
+    /// The plugins to pack from it. An empty list means `options.choice`.
     pub(crate) choices: Vec<PluginChoice>,
     /// Rocks, archives and directories whose modules become part of the release.
     pub(crate) dependencies: Vec<PathBuf>,
     /// The rocks of servers that the solver chose for it.
     pub(crate) libraries: Vec<RockOrigin>,
     host: &'static dyn Host,
-    /// Clones share what one of them has read.
-    read: Rc<RefCell<BTreeMap<Reading, Result<Sources, Fault>>>>,
+    /// The results of reading the Lua sources. Clones share them, so that a source is read once.
+    lua_cache: Rc<RefCell<BTreeMap<ReadKey, Result<Sources, Fault>>>>,
     /// Likewise for a plugin in Go, by the name that was asked for.
-    executables: Rc<RefCell<BTreeMap<Option<PluginName>, InGo>>>,
+    go_cache: Rc<RefCell<BTreeMap<Option<PluginName>, GoResult>>>,
 }
 
-type InGo = Result<Option<LoadedPackage>, Fault>;
+type GoResult = Result<Option<LoadedPackage>, Fault>;
 
 /// The options that decide what reading finds.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Reading {
+struct ReadKey {
     name: Option<PluginName>,
     allow_native: bool,
     ignore_rockspec: bool,
@@ -48,19 +48,17 @@ struct Reading {
 
 impl Source {
     pub(crate) fn new(path: PathBuf, options: Options, host: &'static dyn Host) -> Self {
-        let (is_download, published, choices, dependencies, libraries, read, executables) =
-            Default::default();
         Self {
             path,
-            is_download,
+            is_download: false,
             options,
-            published,
-            choices,
-            dependencies,
-            libraries,
+            published: None,
+            choices: Vec::new(),
+            dependencies: Vec::new(),
+            libraries: Vec::new(),
             host,
-            read,
-            executables,
+            lua_cache: Rc::default(),
+            go_cache: Rc::default(),
         }
     }
 
@@ -85,10 +83,12 @@ impl Source {
     /// Those of reading, building and packing.
     pub fn pack(&self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
         let loaded = match self.load(options) {
-            Err(e) if self.may_build(&e) => build::built(&self.path, options, self.host.lua()),
+            Err(e) if self.may_build(&e) => {
+                build::build_and_pack(&self.path, options, self.host.lua())
+            }
             loaded => loaded,
         };
-        let mut loaded = loaded.map_err(|error| self.named(error))?;
+        let mut loaded = loaded.map_err(|error| self.add_source_name(error))?;
 
         if !self.dependencies.is_empty() {
             loaded.package = gather(loaded.package, &self.dependencies, options, self.host.lua())?;
@@ -99,10 +99,10 @@ impl Source {
     }
 
     /// The names of the plugins, after [`Self::pack`] has failed with `MULTIPLE_PLUGINS`.
-    pub fn several(&self, options: &LoadOptions) -> Result<Vec<String>, Fault> {
+    pub fn list_plugins(&self, options: &LoadOptions) -> Result<Vec<String>, Fault> {
         let sources = match self.read(options) {
             Err(e) if self.may_build(&e) => {
-                build::read_built(&self.path, options, self.host.lua())?.0
+                build::build_and_read(&self.path, options, self.host.lua())?.0
             }
             sources => sources?,
         };
@@ -111,7 +111,7 @@ impl Source {
 
     /// Packs the plugin alone, and never builds it.
     pub(crate) fn load(&self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
-        let Published { version, origin } = self.published.clone().unwrap_or_default();
+        let PublishedRock { version, origin } = self.published.clone().unwrap_or_default();
         let options = LoadOptions {
             version: options.version.clone().or(version),
             ..options.clone()
@@ -120,7 +120,7 @@ impl Source {
 
         let mut loaded = match self.read(&options) {
             Ok(sources) => sources.pack(&options)?,
-            Err(error) => self.in_go(&error, &options)?.ok_or(error)?,
+            Err(error) => self.load_go_plugin(&error, &options)?.ok_or(error)?,
         };
         loaded.package.origin = origin;
         Ok(loaded)
@@ -136,37 +136,39 @@ impl Source {
         let is_published = self.published.is_some();
         let read = if is_published { read_published } else { read };
 
-        let reading = Reading {
+        let key = ReadKey {
             name,
             allow_native,
             ignore_rockspec,
             is_published,
         };
-        let mut known = self.read.borrow_mut();
-        known
-            .entry(reading)
+        let mut cache = self.lua_cache.borrow_mut();
+        cache
+            .entry(key)
             .or_insert_with(|| read(&self.path, options, self.host.lua()))
             .clone()
     }
 
     /// Looks for executables where the search for Lua has ended with `error`.
-    fn in_go(&self, error: &Fault, options: &LoadOptions) -> InGo {
-        let has_no_lua = [
+    fn load_go_plugin(&self, error: &Fault, options: &LoadOptions) -> GoResult {
+        let no_lua_codes = [
             Code::NO_PLUGIN_FOUND,
             Code::NOT_AN_ARCHIVE,
             Code::ARCHIVE_TOO_LARGE,
             Code::TOO_MANY_ENTRIES,
         ];
-        if self.published.is_some() || !has_no_lua.contains(&error.code) {
+        if self.published.is_some() || !no_lua_codes.contains(&error.code) {
             return Ok(None);
         }
 
-        let mut known = self.executables.borrow_mut();
-        let mut loaded = known
+        let mut cache = self.go_cache.borrow_mut();
+        let mut loaded = cache
             .entry(options.name.clone())
             .or_insert_with(|| go::load(&self.path, options))
             .clone()?;
-        if let Some((loaded, version)) = loaded.as_mut().zip(options.version.as_ref()) {
+        if let Some(loaded) = &mut loaded
+            && let Some(version) = &options.version
+        {
             loaded.package.version.clone_from(version);
         }
         Ok(loaded)
@@ -177,7 +179,7 @@ impl Source {
     }
 
     /// Says which of several sources has no plugin.
-    fn named(&self, mut error: Fault) -> Fault {
+    fn add_source_name(&self, mut error: Fault) -> Fault {
         if error.code == Code::NO_PLUGIN_FOUND && !self.dependencies.is_empty() {
             let name = self.path.file_name().unwrap_or(self.path.as_os_str());
             error.message = format!("{}: {}", name.to_string_lossy(), error.message);

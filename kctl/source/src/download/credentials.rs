@@ -9,12 +9,13 @@ use kctl_shared::fault::Fault;
 use reqwest::Url;
 use reqwest::header::HeaderValue;
 
+/// The entries of `[rocks.credentials]`: the URL of a server, and the file with its secret.
 #[derive(Debug, Default)]
 pub struct Credentials(pub Vec<(Url, PathBuf)>);
 
 impl Credentials {
     /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still marks the server as private.
-    pub fn names(&self, url: &Url) -> bool {
+    pub fn has_entry_for(&self, url: &Url) -> bool {
         let has_port = |server: &Url| {
             server.port() == url.port()
                 || server.port_or_known_default() == url.port_or_known_default()
@@ -28,7 +29,7 @@ impl Credentials {
     ///
     /// # Errors
     /// `CONFIG_INVALID`.
-    pub fn of(&self, url: &Url) -> Result<Option<HeaderValue>, Fault> {
+    pub fn authorization_for(&self, url: &Url) -> Result<Option<HeaderValue>, Fault> {
         let of_host = self
             .0
             .iter()
@@ -52,9 +53,10 @@ impl Credentials {
             return Err(invalid("it is empty or has several lines".into()));
         }
 
-        let header = match secret.contains(':') {
-            true => format!("Basic {}", BASE64.encode(secret)),
-            false => format!("Bearer {secret}"),
+        let header = if secret.contains(':') {
+            format!("Basic {}", BASE64.encode(secret))
+        } else {
+            format!("Bearer {secret}")
         };
         let mut header = HeaderValue::try_from(header).map_err(|e| invalid(e.to_string()))?;
         header.set_sensitive(true);

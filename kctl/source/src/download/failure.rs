@@ -1,16 +1,17 @@
-//! How a server fails.
+//! Classifies why a rocks server gave no file. The kind decides whether kctl may try the next server.
 
 use kctl_shared::fault::Fault;
 
 /// Why a server gave no file.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    pub kind: Kind,
+    pub kind: FailureKind,
     pub fault: Fault,
 }
 
+/// Of several failures, the one with the later kind is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FailureKind {
     /// The server says that it does not have the file.
     Missing,
     /// A 403 or a web page. Object stores and web applications also answer so for a file that does not exist.
@@ -21,7 +22,7 @@ pub enum Kind {
     Refused,
 }
 
-impl Kind {
+impl FailureKind {
     pub fn of(self, fault: Fault) -> Failure {
         Failure { kind: self, fault }
     }
@@ -35,6 +36,6 @@ impl From<Failure> for Fault {
 
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Self {
-        Kind::Refused.of(fault)
+        FailureKind::Refused.of(fault)
     }
 }

@@ -13,13 +13,13 @@ const DEFAULT_PORT: u16 = 1080;
 /// # Errors
 /// `DOWNLOAD_FAILED` if a variable that applies is not the address of a proxy.
 pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Fault> {
-    let first = |names: &[&'static str]| {
+    let find_first_set = |names: &[&'static str]| {
         names
             .iter()
             .find_map(|name| Some((*name, variable(name).filter(|value| !value.is_empty())?)))
     };
 
-    let (_, exceptions) = first(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
+    let (_, exceptions) = find_first_set(&["no_proxy", "NO_PROXY"]).unwrap_or_default();
     if exceptions == "*" {
         return Ok(Vec::new());
     }
@@ -29,32 +29,38 @@ pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec
     let hosts: Vec<&str> = hosts.filter(|host| !matches!(*host, "" | "*")).collect();
     let exceptions = NoProxy::from_string(&hosts.join(",").to_ascii_lowercase());
 
-    let proxy = |names: &[&'static str], new: fn(Url) -> reqwest::Result<Proxy>| {
-        let (name, value) = first(names).or_else(|| first(&["all_proxy", "ALL_PROXY"]))?;
-        let proxy = address(&value).and_then(|url| new(url).ok());
-        // The value is not shown: it may contain a password.
-        Some(
-            proxy
-                .map(|proxy| proxy.no_proxy(exceptions.clone()))
-                .ok_or_else(|| {
-                    Fault::new(
-                        Code::DOWNLOAD_FAILED,
-                        format!("{name} is not the address of a proxy"),
-                    )
-                    .hint(format!("set {name}=http://HOST:PORT, or unset it"))
-                }),
-        )
-    };
     // HTTP_PROXY does not count: under CGI, a request header sets it.
-    let proxies = [
-        proxy(&["http_proxy"], Proxy::http),
-        proxy(&["https_proxy", "HTTPS_PROXY"], Proxy::https),
-    ];
-    proxies.into_iter().flatten().collect()
+    let for_http = find_first_set(&["http_proxy", "all_proxy", "ALL_PROXY"]);
+    let for_https = find_first_set(&["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]);
+
+    let mut proxies = Vec::new();
+    if let Some((name, value)) = for_http {
+        proxies.push(build_proxy(name, &value, Proxy::http)?.no_proxy(exceptions.clone()));
+    }
+    if let Some((name, value)) = for_https {
+        proxies.push(build_proxy(name, &value, Proxy::https)?.no_proxy(exceptions));
+    }
+    Ok(proxies)
+}
+
+/// Builds a proxy from the `value` of the variable `name`.
+fn build_proxy(
+    name: &str,
+    value: &str,
+    constructor: fn(Url) -> reqwest::Result<Proxy>,
+) -> Result<Proxy, Fault> {
+    parse_address(value)
+        .and_then(|url| constructor(url).ok())
+        .ok_or_else(|| {
+            // The value is not shown: it may contain a password.
+            let message = format!("{name} is not the address of a proxy");
+            Fault::new(Code::DOWNLOAD_FAILED, message)
+                .hint(format!("set {name}=http://HOST:PORT, or unset it"))
+        })
 }
 
 /// Parses `[SCHEME://][USER:PASSWORD@]HOST[:PORT]`.
-fn address(value: &str) -> Option<Url> {
+fn parse_address(value: &str) -> Option<Url> {
     let (scheme, rest) = value.split_once("://").unwrap_or(("http", value));
     let mut url = Url::parse(&format!("{scheme}://{rest}")).ok()?;
 
@@ -85,7 +91,7 @@ mod tests {
             ("proxy.lan:port", None),
         ] {
             assert_eq!(
-                address(value).as_ref().map(Url::as_str),
+                parse_address(value).as_ref().map(Url::as_str),
                 expected,
                 "{value}"
             );

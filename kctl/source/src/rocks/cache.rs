@@ -12,32 +12,24 @@ use crate::download::Answer;
 
 /// A copy of a file. On disk it is a line with the ETag, a line with the time of the last change, and the content.
 #[derive(Debug)]
-pub struct Cached {
+pub struct CachedFile {
     /// The headers that ask whether the file has changed.
     pub conditions: HeaderMap,
     pub body: Vec<u8>,
 }
 
 fn path(url: &Url) -> Option<PathBuf> {
-    let named = std::env::var_os("XDG_CACHE_HOME")
-        .map(PathBuf::from)
-        .filter(|path| path.is_absolute());
-    let home = || {
-        Some(
-            std::env::home_dir()
-                .filter(|home| home.is_dir())?
-                .join(".cache"),
-        )
+    let cache_dir = match std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from) {
+        Some(dir) if dir.is_absolute() => dir,
+        _ => std::env::home_dir()
+            .filter(|home| home.is_dir())?
+            .join(".cache"),
     };
-    Some(
-        named
-            .or_else(home)?
-            .join("kctl/manifests")
-            .join(Digest::of(url.as_str().as_bytes()).hex()),
-    )
+    let file_name = Digest::of(url.as_str().as_bytes()).hex();
+    Some(cache_dir.join("kctl/manifests").join(file_name))
 }
 
-pub fn read(url: &Url) -> Option<Cached> {
+pub fn read(url: &Url) -> Option<CachedFile> {
     let bytes = std::fs::read(path(url)?).ok()?;
     let mut parts = bytes.splitn(3, |byte| *byte == b'\n');
 
@@ -47,7 +39,7 @@ pub fn read(url: &Url) -> Option<Cached> {
             conditions.insert(name, value.try_into().ok()?);
         }
     }
-    Some(Cached {
+    Some(CachedFile {
         conditions,
         body: parts.next()?.to_vec(),
     })
@@ -64,8 +56,8 @@ pub fn write(url: &Url, answer: &Answer) -> Option<()> {
     let modified = header(LAST_MODIFIED);
     let path = path(url)?;
     // A file that changed in the second of the answer may change again in that second, under the same time and ETag.
-    let is_unsettled = !modified.is_empty() && modified == header(DATE);
-    if is_unsettled || (etag.is_empty() && modified.is_empty()) {
+    let may_change_unnoticed = !modified.is_empty() && modified == header(DATE);
+    if may_change_unnoticed || (etag.is_empty() && modified.is_empty()) {
         return std::fs::remove_file(path).ok();
     }
 

@@ -1,39 +1,35 @@
 //! The rocks of one command: downloads each once, and compares it with the lock.
+//!
+//! A server may have only the rockspec of a version. That is enough for the solver
+//! ([`Catalog::fetch`]); the sources are fetched once it is chosen ([`Catalog::fetch_with_sources`]).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::limits::{MAX_COMPRESSED, MAX_FILE_BYTES};
 use kctl_package::{Evaluator, RockContents, RockspecInfo, rockspec_of};
-use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion, split_name};
+use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion, split_name};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 use tempfile::TempDir;
 
+use super::lock_file::LockFile;
 use super::rockspec::Rockspec;
-use super::server::Server;
+use super::server::{self, Server};
 use super::servers::{Offer, Servers};
 use crate::download::Failure;
 
 #[derive(Debug)]
 pub struct Catalog {
     pub servers: Servers,
-    /// With a lock, no other rock exists.
+    /// With a lock, only its rocks can be fetched.
     pub lock: Option<LockFile>,
     /// By the name that was asked for: `NAME` or `USER/NAME`.
     rocks: BTreeMap<(String, RockVersion), Rock>,
-    /// Created with the first download; and the number of files in it.
+    /// Created with the first download. The number counts its subdirectories.
     folder: Option<(TempDir, usize)>,
-}
-
-#[derive(Debug)]
-pub struct LockFile {
-    /// How messages name it.
-    pub label: String,
-    pub lock: Lock,
-    pub is_bundled: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -42,82 +38,32 @@ pub struct Rock {
     pub info: RockspecInfo,
     /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was made from.
     pub server: Server,
-    /// A rock; or a rockspec, until [`Catalog::complete`] has fetched its sources.
+    /// A rock; or a rockspec, until [`Catalog::fetch_with_sources`] has fetched its sources.
     pub path: PathBuf,
 }
 
 /// What a release takes from the rock that it is packed from.
 #[derive(Clone, Debug, Default)]
-pub struct Published {
+pub struct PublishedRock {
     /// `None` for a development version, which does not identify the contents.
     pub version: Option<String>,
     pub origin: Option<RockOrigin>,
 }
 
-impl LockFile {
-    pub fn mismatch(&self, what: &str) -> Fault {
-        let hint = match self.is_bundled {
-            true => "write the bundle again, with --kong for the version of these nodes",
-            false => "name what the lock has, or delete the lock to resolve again",
-        };
-        Fault::new(
-            Code::LOCK_MISMATCH,
-            format!("{} does not fit: {what}", self.label),
-        )
-        .hint(hint)
-    }
-
-    /// # Errors
-    /// `SHA256_MISMATCH` unless the two values are equal.
-    pub fn check(
-        &self,
-        what: &str,
-        found: &dyn ToString,
-        locked: &dyn ToString,
-    ) -> Result<(), Fault> {
-        let found = found.to_string();
-        let locked = locked.to_string();
-        if found == locked {
-            return Ok(());
-        }
-        let message = format!(
-            "{what} is {found}, but {} names {locked}; nothing was changed",
-            self.label
-        );
-        Err(Fault::new(Code::SHA256_MISMATCH, message).hint(
-            "find out why it has changed; to accept the change, delete the lock or write the bundle again",
-        ))
-    }
-
-    fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
-        match self.lock.rock(&wanted.name) {
-            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => {
-                Ok(rock)
-            }
-            Some(rock) => Err(self.mismatch(&format!(
-                "it has {} {}, not {wanted}",
-                rock.full_name(),
-                rock.version
-            ))),
-            None => Err(self.mismatch(&format!("it does not have {}", wanted.full_name()))),
-        }
-    }
-}
-
 impl Rock {
     /// # Errors
     /// `ROCKSPEC_INVALID`.
-    pub fn requirements(&self) -> Result<Vec<Requirement>, Fault> {
-        requirements(&self.entry.file, &self.info.dependencies)
+    pub fn parse_requirements(&self) -> Result<Vec<Requirement>, Fault> {
+        parse_requirements(&self.entry.file, &self.info.dependencies)
     }
 
     pub fn label(&self) -> String {
         format!("{} {}", self.entry.full_name(), self.entry.version)
     }
 
-    pub fn published(&self) -> Published {
+    pub fn published(&self) -> PublishedRock {
         let version = &self.entry.version;
-        Published {
+        PublishedRock {
             version: (!version.is_development()).then(|| version.release().to_owned()),
             origin: Some(origin(&self.entry)),
         }
@@ -125,7 +71,7 @@ impl Rock {
 
     /// Reads the modules of a complete rock.
     pub fn contents(&self, lua: &dyn Evaluator) -> Result<RockContents, Fault> {
-        RockContents::read(&self.path, lua).map_err(|e| in_file(&self.entry.file, e))
+        RockContents::read(&self.path, lua).map_err(|e| prefix_with_file(&self.entry.file, e))
     }
 }
 
@@ -147,18 +93,18 @@ impl Catalog {
     pub fn new_directory(&mut self) -> Result<PathBuf, Fault> {
         let (folder, count) = match &mut self.folder {
             Some(folder) => folder,
-            none => none.insert((tempfile::tempdir().map_err(not_written)?, 0)),
+            none => none.insert((tempfile::tempdir().map_err(write_error)?, 0)),
         };
         *count += 1;
         let directory = folder.path().join(count.to_string());
-        std::fs::create_dir(&directory).map_err(not_written)?;
+        std::fs::create_dir(&directory).map_err(write_error)?;
         Ok(directory)
     }
 
     /// Writes a file into a directory of its own: two files may have the same name.
     pub fn store(&mut self, name: &str, bytes: &[u8]) -> Result<PathBuf, Fault> {
         let path = self.new_directory()?.join(name);
-        std::fs::write(&path, bytes).map_err(not_written)?;
+        std::fs::write(&path, bytes).map_err(write_error)?;
         Ok(path)
     }
 
@@ -196,7 +142,7 @@ impl Catalog {
         if let Some(rock) = self.rocks.get(&(name.to_owned(), version.clone())) {
             return Ok(rock.clone());
         }
-        if let Some((file, locked)) = self.locked(name) {
+        if let Some((file, locked)) = self.find_in_lock(name) {
             return self
                 .fetch_locked(name, &locked.clone(), &file.label.clone())
                 .await;
@@ -219,7 +165,7 @@ impl Catalog {
         let mut servers: Vec<Server> = self
             .servers
             .all()
-            .map(|server| server.of_user(namespace))
+            .map(|server| server.with_namespace(namespace))
             .collect();
         servers.sort_by_key(|server| server.label != locked.server);
 
@@ -230,33 +176,40 @@ impl Catalog {
             .iter()
             .flat_map(|file| servers.iter().map(move |server| (file, server)))
         {
-            let read = server
-                .file(&self.servers.http, &file.to_string(), MAX_COMPRESSED)
+            let download = server
+                .fetch_file(&self.servers.http, &file.to_string(), MAX_COMPRESSED)
                 .await;
+            let bytes = match download {
+                Ok(bytes) => bytes,
+                Err(failure) => {
+                    failures.push(failure);
+                    continue;
+                }
+            };
+
             let offer = Offer {
                 server: server.clone(),
                 file: file.clone(),
             };
-            match read.map(|bytes| self.add(name, offer, &bytes)) {
-                Ok(Ok(rock)) => {
+            match self.add(name, offer, &bytes) {
+                Ok(rock) => {
                     let host = self.servers.host;
-                    failures
-                        .iter()
-                        .for_each(|failure| host.skipped(&failure.fault.message));
+                    for failure in &failures {
+                        host.report_skipped(&failure.fault.message);
+                    }
                     if mismatch.is_some() {
-                        host.skipped(&format!("a {file} that differs from {label}"));
+                        host.report_skipped(&format!("a {file} that differs from {label}"));
                     }
                     return Ok(rock);
                 }
-                Ok(Err(fault)) if fault.code == Code::SHA256_MISMATCH => {
-                    mismatch = mismatch.or(Some(fault))
+                Err(fault) if fault.code == Code::SHA256_MISMATCH => {
+                    mismatch.get_or_insert(fault);
                 }
-                Ok(Err(fault)) => return Err(fault),
-                Err(failure) => failures.push(failure),
+                Err(fault) => return Err(fault),
             }
         }
 
-        let failed = failures
+        let first_failure = failures
             .into_iter()
             .next()
             .map(|Failure { fault, .. }| Fault {
@@ -264,11 +217,11 @@ impl Catalog {
                 ..fault
             });
         Err(mismatch
-            .or(failed)
+            .or(first_failure)
             .unwrap_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")))
     }
 
-    /// Adds a file that is at hand, as the rock `wanted`.
+    /// Checks a downloaded file against the lock and its own rockspec, and stores it as `wanted`.
     pub fn add(
         &mut self,
         wanted: &str,
@@ -289,7 +242,7 @@ impl Catalog {
                 &sha256,
                 &expected,
             )?;
-            // A server that only stands in for the locked one must not get the upgrades.
+            // Keep the locked server as the origin, or upgrades would come from its substitute.
             if server.is_bundle() || self.servers.all().any(|named| named.label == locked.server) {
                 origin.clone_from(&locked.server);
             }
@@ -336,7 +289,7 @@ impl Catalog {
     ///
     /// # Errors
     /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs a build.
-    pub async fn complete(
+    pub async fn fetch_with_sources(
         &mut self,
         name: &str,
         version: &RockVersion,
@@ -344,13 +297,13 @@ impl Catalog {
     ) -> Result<Rock, Fault> {
         let mut rock = self.fetch(name, version).await?;
         if let Some(obstacle) = &rock.info.needs_build {
-            return Err(needs_build(&rock, chain, obstacle));
+            return Err(needs_build_error(&rock, chain, obstacle));
         }
         if !is_rockspec(&rock.path) {
             return Ok(rock);
         }
 
-        let text = std::fs::read(&rock.path).map_err(not_written)?;
+        let text = std::fs::read(&rock.path).map_err(write_error)?;
         let rockspec = Rockspec {
             file: &rock.entry.file,
             text: &text,
@@ -359,14 +312,14 @@ impl Catalog {
             host: self.servers.host,
         };
         let locked = self
-            .locked(name)
+            .find_in_lock(name)
             .map(|(file, rock)| (file, rock.source.as_ref()));
         let commit = locked.and_then(|(_, source)| source?.commit.as_deref());
-        let (bytes, source) = rockspec.follow(&self.servers.http, commit).await?;
+        let (bytes, source) = rockspec.fetch_sources(&self.servers.http, commit).await?;
         if let Some((file, locked)) = locked {
-            let locked =
-                locked.ok_or_else(|| file.mismatch(&format!("it has no source for {name}")))?;
-            if let Some((found, locked)) = source.commit.as_ref().zip(commit) {
+            let locked = locked
+                .ok_or_else(|| file.mismatch_error(&format!("it has no source for {name}")))?;
+            if let (Some(found), Some(locked)) = (&source.commit, commit) {
                 file.check(&format!("the commit of {}", source.url), found, &locked)?;
             }
             file.check(
@@ -383,7 +336,7 @@ impl Catalog {
         Ok(rock)
     }
 
-    fn locked(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
+    fn find_in_lock(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
         self.lock
             .as_ref()
             .and_then(|file| Some((file, file.lock.rock(split_name(name).1)?)))
@@ -401,9 +354,13 @@ pub fn origin(rock: &LockedRock) -> RockOrigin {
 /// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.
 pub fn describe(path: &Path, lua: &dyn Evaluator) -> Result<RockspecInfo, Fault> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let found = match is_rockspec(path) {
-        true => Some((name.to_string(), super::server::read(path, MAX_FILE_BYTES)?)),
-        false => rockspec_of(path).map_err(|e| in_file(&name, e))?,
+    let found = if is_rockspec(path) {
+        Some((
+            name.to_string(),
+            server::read_local_file(path, MAX_FILE_BYTES)?,
+        ))
+    } else {
+        rockspec_of(path).map_err(|e| prefix_with_file(&name, e))?
     };
     let (file, text) = found.ok_or_else(|| {
         Fault::new(Code::ROCKSPEC_INVALID, format!("{name} has no rockspec"))
@@ -412,16 +369,16 @@ pub fn describe(path: &Path, lua: &dyn Evaluator) -> Result<RockspecInfo, Fault>
     RockspecInfo::read(&file, &text, lua)
 }
 
-/// Parses the dependencies of the rockspec of `whose`.
+/// Parses the dependencies of the rockspec of `owner`.
 ///
 /// # Errors
 /// `ROCKSPEC_INVALID`.
-pub fn requirements(whose: &str, dependencies: &[String]) -> Result<Vec<Requirement>, Fault> {
+pub fn parse_requirements(owner: &str, dependencies: &[String]) -> Result<Vec<Requirement>, Fault> {
     let parse = |text: &String| {
         Requirement::parse(text).ok_or_else(|| {
             Fault::new(
                 Code::ROCKSPEC_INVALID,
-                format!("{whose}: LuaRocks cannot read the dependency {text:?}"),
+                format!("{owner}: LuaRocks cannot read the dependency {text:?}"),
             )
             .hint("write NAME, or NAME with constraints such as `>= 1.2, < 2` or `~> 1.2`")
         })
@@ -435,7 +392,7 @@ pub fn is_rockspec(path: &Path) -> bool {
 }
 
 /// `chain` is empty for a rock that the command names.
-fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
+fn needs_build_error(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
     let name = &rock.entry.name;
     let label = rock.label();
     let hint = match (chain.is_empty(), &obstacle.code) {
@@ -457,14 +414,14 @@ fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
     .hint(hint)
 }
 
-fn in_file(file: &str, error: Fault) -> Fault {
+fn prefix_with_file(file: &str, error: Fault) -> Fault {
     Fault {
         message: format!("{file}: {}", error.message),
         ..error
     }
 }
 
-fn not_written(error: std::io::Error) -> Fault {
+fn write_error(error: std::io::Error) -> Fault {
     Fault::new(Code::IO, format!("cannot keep a download: {error}"))
         .hint("check TMPDIR and its disk")
 }

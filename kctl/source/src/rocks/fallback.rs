@@ -1,18 +1,24 @@
-//! When kctl may go on from a rocks server that has failed to the next one.
+//! Decides whether kctl may skip a rocks server that has failed, and ask the next one.
 //!
-//! The next server may have a stranger's rock under the name of a private one. So kctl only goes on from what looks like a dead
-//! mirror: a server without credentials that is down, or that lacks a file which it lists. It never goes on to luarocks.org.
+//! Anyone may have published a rock on the next server under the name of a private one. So kctl
+//! skips only what looks like a dead mirror: a server without credentials that is down, or that lacks
+//! a file which it lists. It never falls back to luarocks.org.
 
 use kctl_shared::fault::Fault;
 
 use super::server::Server;
-use crate::download::{Downloader, Failure, Kind};
+use crate::download::{Downloader, Failure, FailureKind};
 
 impl Failure {
-    /// The error of a command that must not go on from the `failed` server. `next` is `None` after the last server.
-    pub fn stop(&self, http: &Downloader, failed: &Server, next: Option<&Server>) -> Option<Fault> {
-        let is_dead_mirror =
-            matches!(self.kind, Kind::Down | Kind::Missing) && !failed.has_credentials(http);
+    /// Returns an error unless kctl may skip the `failed` server. `next` is `None` after the last one.
+    pub fn forbid_fallback(
+        &self,
+        http: &Downloader,
+        failed: &Server,
+        next: Option<&Server>,
+    ) -> Option<Fault> {
+        let is_dead_mirror = matches!(self.kind, FailureKind::Down | FailureKind::Missing)
+            && !failed.has_credentials(http);
         if is_dead_mirror && !next.is_some_and(Server::is_public) {
             return None;
         }

@@ -18,6 +18,7 @@ const SCHEMES: [(&str, &str); 6] = [
     ("git+file://", "file://"),
 ];
 
+/// Paths and contents.
 type Files = Vec<(String, Vec<u8>)>;
 
 #[derive(Debug)]
@@ -37,10 +38,10 @@ impl Repository {
             .next()?
             .rsplit_once(':')
             .map(|(_, after)| after);
-        let is_short =
+        let is_scp_form =
             scheme == "ssh://" && after_colon.is_some_and(|after| after.parse::<u16>().is_err());
         Some(Self {
-            url: if is_short {
+            url: if is_scp_form {
                 rest.to_owned()
             } else {
                 format!("{scheme}{rest}")
@@ -53,10 +54,10 @@ impl Repository {
     }
 
     /// The URL without a password.
-    pub fn shown(&self) -> String {
-        download::url(&self.url).map_or_else(
+    pub fn redact_url(&self) -> String {
+        download::parse_url(&self.url).map_or_else(
             || self.url.escape_debug().to_string(),
-            |url| download::shown(&url),
+            |url| download::redact_url(&url),
         )
     }
 
@@ -74,13 +75,13 @@ impl Repository {
         git(&["remote", "add", "--", "origin", &self.url]).await?;
 
         let reference = reference.unwrap_or("HEAD");
-        let shallow =
+        let fetch_shallow =
             async |what| git(&["fetch", "--quiet", "--depth=1", "--", "origin", what]).await;
-        let has_locked = match locked {
-            Some(commit) => shallow(commit).await.is_ok(),
+        let has_locked_commit = match locked {
+            Some(commit) => fetch_shallow(commit).await.is_ok(),
             None => false,
         };
-        if !has_locked && let Err(why) = shallow(reference).await {
+        if !has_locked_commit && let Err(why) = fetch_shallow(reference).await {
             // A server of plain files has no shallow fetch.
             if !why.contains("shallow") {
                 return Err(why);
@@ -93,7 +94,7 @@ impl Repository {
             && let Err(why) =
                 git(&["submodule", "--quiet", "update", "--init", "--recursive"]).await
         {
-            host.skipped(&format!("the submodules of {}: {why}", self.shown()));
+            host.report_skipped(&format!("the submodules of {}: {why}", self.redact_url()));
         }
 
         let name = self
@@ -104,14 +105,14 @@ impl Repository {
             .unwrap_or_default();
         let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
         let mut files = Files::new();
-        let mut left = MAX_COMPRESSED;
+        let mut bytes_left = MAX_COMPRESSED;
         let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
-        collect(
+        collect_files(
             &root,
             &root,
             name.unwrap_or("sources"),
             &mut files,
-            &mut left,
+            &mut bytes_left,
         )
         .map_err(|e| e.to_string())?;
         files.sort();
@@ -173,13 +174,13 @@ impl Repository {
     }
 }
 
-/// Adds the files below a directory, without dotfiles and links that leave `root`. `left` counts the bytes that they may still have.
-fn collect(
+/// Adds the files below a directory, without dotfiles and links that leave `root`. `bytes_left` counts the bytes that they may still have.
+fn collect_files(
     root: &Path,
     directory: &Path,
     prefix: &str,
     files: &mut Files,
-    left: &mut u64,
+    bytes_left: &mut u64,
 ) -> std::io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -191,21 +192,20 @@ fn collect(
         else {
             continue;
         };
-        let Some(real) = entry
-            .path()
-            .canonicalize()
-            .ok()
-            .filter(|real| real.starts_with(root) && !real.starts_with(root.join(".git")))
-        else {
+        let Some(real_path) = entry.path().canonicalize().ok().filter(|real_path| {
+            real_path.starts_with(root) && !real_path.starts_with(root.join(".git"))
+        }) else {
             continue;
         };
         let path = format!("{prefix}/{name}");
-        let metadata = real.metadata()?;
+        let metadata = real_path.metadata()?;
         if entry.file_type()?.is_dir() {
-            collect(root, &entry.path(), &path, files, left)?;
+            collect_files(root, &entry.path(), &path, files, bytes_left)?;
         } else if metadata.is_file() {
             let too_large = || std::io::Error::other("the repository is too large for a rock");
-            *left = left.checked_sub(metadata.len()).ok_or_else(too_large)?;
+            *bytes_left = bytes_left
+                .checked_sub(metadata.len())
+                .ok_or_else(too_large)?;
             files.push((path, std::fs::read(entry.path())?));
         }
     }

@@ -33,44 +33,54 @@ impl Rockspec<'_> {
     ///
     /// # Errors
     /// `DOWNLOAD_FAILED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.
-    pub async fn follow(
+    pub async fn fetch_sources(
         &self,
         http: &Downloader,
         commit: Option<&str>,
     ) -> Result<(Vec<u8>, LockedSource), Fault> {
-        let Some(repository) = Repository::parse(&self.source.url) else {
-            let (url, archive) = self.archive(http).await?;
-            self.check_md5(&url, &archive)?;
-            let name = self.archive_name();
-            if !name.ends_with(".lua") {
-                check_archive(&archive).map_err(|e| Fault {
-                    code: e.code,
-                    ..self.failed(&format!("source.url {url}: {}", e.message))
-                })?;
-            }
-            let sha256 = Digest::of(&archive);
-            let rock = self.pack(vec![(name, archive)])?;
-            let rock_sha256 = Digest::of(&rock);
-            return Ok((
-                rock,
-                LockedSource {
-                    url,
-                    commit: None,
-                    sha256,
-                    rock_sha256,
-                },
-            ));
-        };
-
-        if repository.is_local() {
-            self.local_directory()?;
+        match Repository::parse(&self.source.url) {
+            Some(repository) => self.pack_repository(&repository, commit).await,
+            None => self.pack_archive(http).await,
         }
-        let url = repository.shown();
-        self.host.fetching(&url);
+    }
+
+    async fn pack_archive(&self, http: &Downloader) -> Result<(Vec<u8>, LockedSource), Fault> {
+        let (url, archive) = self.fetch_archive(http).await?;
+        self.check_md5(&url, &archive)?;
+        let name = self.archive_name();
+        if !name.ends_with(".lua") {
+            check_archive(&archive).map_err(|e| Fault {
+                code: e.code,
+                ..self.source_error(&format!("source.url {url}: {}", e.message))
+            })?;
+        }
+
+        let sha256 = Digest::of(&archive);
+        let rock = self.pack(vec![(name, archive)])?;
+        let source = LockedSource {
+            url,
+            commit: None,
+            sha256,
+            rock_sha256: Digest::of(&rock),
+        };
+        Ok((rock, source))
+    }
+
+    async fn pack_repository(
+        &self,
+        repository: &Repository,
+        commit: Option<&str>,
+    ) -> Result<(Vec<u8>, LockedSource), Fault> {
+        if repository.is_local() {
+            self.require_local_directory()?;
+        }
+        let url = repository.redact_url();
+        self.host.report_download(&url);
         let checkout = repository
             .check_out(self.source.reference.as_deref(), commit, self.host)
             .await;
-        let (commit, files) = checkout.map_err(|why| self.failed(&format!("{url}: {why}")))?;
+        let (commit, files) =
+            checkout.map_err(|why| self.source_error(&format!("{url}: {why}")))?;
         let rock = self.pack(files)?;
         let sha256 = Digest::of(&rock);
         Ok((
@@ -85,26 +95,29 @@ impl Rockspec<'_> {
     }
 
     /// The URL as it may be shown, and the content.
-    async fn archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
+    async fn fetch_archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
         let text = &self.source.url;
         let limit = MAX_INNER;
-        if let Some(url) = download::url(text) {
-            self.host.fetching(&download::shown(&url));
-            let answer = http.file(&url, limit).await.map_err(|fault| {
+        if let Some(url) = download::parse_url(text) {
+            self.host.report_download(&download::redact_url(&url));
+            let answer = http.fetch_file(&url, limit).await.map_err(|fault| {
                 let hint = if url.path().ends_with(".git") {
-                    self.cure(&url)
+                    self.bad_url_hint(&url)
                 } else {
                     fault.hint
                 };
                 Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
             })?;
-            if server::is_page(&answer) {
-                let shown = download::shown(&url);
-                let why = server::page_text(&url, &answer);
-                let message = format!("{}: source.url {shown} is no archive: {why}", self.file);
-                return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.cure(&url)));
+            if server::is_web_page(&answer) {
+                let redacted_url = download::redact_url(&url);
+                let why = server::describe_web_page(&url, &answer);
+                let message = format!(
+                    "{}: source.url {redacted_url} is no archive: {why}",
+                    self.file
+                );
+                return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.bad_url_hint(&url)));
             }
-            return Ok((download::shown(&url), answer.body));
+            return Ok((download::redact_url(&url), answer.body));
         }
 
         let path = text.strip_prefix("file://").unwrap_or(text);
@@ -112,37 +125,37 @@ impl Rockspec<'_> {
             || path.contains("://")
             || !ENDINGS.iter().any(|ending| path.ends_with(ending))
         {
-            return Err(self.failed(&format!("kctl cannot follow source.url {text:?}")));
+            return Err(self.source_error(&format!("kctl cannot follow source.url {text:?}")));
         }
         let bytes = match self.server.path() {
             // kctl's own rockspecs name an archive beside them.
-            None if kctl_rocks::is_name(path) => self.server.file(http, path, limit).await,
-            _ => server::read(&self.local_directory()?.join(path), limit),
+            None if kctl_rocks::is_name(path) => self.server.fetch_file(http, path, limit).await,
+            _ => server::read_local_file(&self.require_local_directory()?.join(path), limit),
         };
         Ok((
             text.clone(),
-            bytes.map_err(|failure| self.failed(&Fault::from(failure).message))?,
+            bytes.map_err(|failure| self.source_error(&Fault::from(failure).message))?,
         ))
     }
 
     /// What to do about a `source.url` that leads to no file.
-    fn cure(&self, url: &Url) -> String {
-        let shown = download::shown(url);
+    fn bad_url_hint(&self, url: &Url) -> String {
+        let redacted_url = download::redact_url(url);
         if ENDINGS.iter().any(|ending| url.path().ends_with(ending)) {
             return "write the URL of the file itself into the rockspec, or one that starts with git+https://; or clone the \
                     repository and pass its directory"
                 .into();
         }
         format!(
-            "for a git repository, source.url must start with git+https:// or git+http://, here git+{shown}; or run \
-             `git clone {shown}` and pass its directory"
+            "for a git repository, source.url must start with git+https:// or git+http://, here git+{redacted_url}; or run \
+             `git clone {redacted_url}` and pass its directory"
         )
     }
 
     /// Only a rockspec on this machine may name files on this machine.
-    fn local_directory(&self) -> Result<PathBuf, Fault> {
+    fn require_local_directory(&self) -> Result<PathBuf, Fault> {
         self.server.path().ok_or_else(|| {
-            self.failed("it comes from a server, but its source.url is a local file")
+            self.source_error("it comes from a server, but its source.url is a local file")
         })
     }
 
@@ -182,10 +195,10 @@ impl Rockspec<'_> {
 
     fn pack(&self, mut files: Vec<(String, Vec<u8>)>) -> Result<Vec<u8>, Fault> {
         files.insert(0, (self.file.to_owned(), self.text.to_vec()));
-        rock::source_rock(&files).map_err(|e| self.failed(&e.to_string()))
+        rock::source_rock(&files).map_err(|e| self.source_error(&e.to_string()))
     }
 
-    fn failed(&self, why: &str) -> Fault {
+    fn source_error(&self, why: &str) -> Fault {
         Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.file))
             .hint("get the sources yourself and pass their directory; or ask the publisher for a .src.rock")
     }

@@ -1,4 +1,6 @@
-//! One rocks server: a directory of files, on disk or behind HTTP.
+//! Reads manifests and files from one rocks server, which is a directory on disk or behind HTTP.
+//!
+//! Servers answer in many ways for a file that they lack, so each failure gets a [`FailureKind`].
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -10,10 +12,10 @@ use reqwest::header::HeaderMap;
 use reqwest::{StatusCode, Url};
 
 use super::cache;
-use crate::download::{self, Answer, Downloader, Failure, Kind};
+use crate::download::{self, Answer, Downloader, Failure, FailureKind};
 
 /// A file that no server has.
-const ABSENT: &str = "kctl-absent-0-0.rockspec";
+const NONEXISTENT_FILE: &str = "kctl-absent-0-0.rockspec";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
@@ -47,27 +49,11 @@ impl Server {
     /// # Errors
     /// `ADDRESS_INVALID`.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, Fault> {
-        let Some(mut url) = download::url(text) else {
-            let path = text.strip_prefix("file://").unwrap_or(text);
-            let path = path
-                .strip_prefix("localhost")
-                .filter(|rest| rest.starts_with('/') && path != text)
-                .unwrap_or(path);
-            if path.is_empty() || path.contains("://") {
-                return Err(Fault::new(
-                    Code::ADDRESS_INVALID,
-                    "the address of a rocks server is not a valid URL",
-                )
-                .hint("write https://HOST/PATH, http://HOST/PATH or file:///PATH"));
-            }
-            let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
-            let path = Some(directory.join(path)).filter(|path| path.exists());
-            return Ok(Self::directory(
-                &path.unwrap_or_else(|| directory.join(&*decoded)),
-            ));
+        let Some(mut url) = download::parse_url(text) else {
+            return Self::parse_directory(text, directory);
         };
 
-        let label = download::shown(&url).trim_end_matches('/').to_owned();
+        let label = download::redact_url(&url).trim_end_matches('/').to_owned();
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
             let message =
                 format!("the URL of the rocks server {label} has a user, a password or a query");
@@ -77,6 +63,29 @@ impl Server {
         }
         url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
         Ok(Self::new(label, Location::Http(url)))
+    }
+
+    /// Reads `PATH`, `file://PATH` or `file://localhost/PATH`.
+    fn parse_directory(text: &str, base: &Path) -> Result<Self, Fault> {
+        let path = match text.strip_prefix("file://localhost") {
+            Some(path) if path.starts_with('/') => path,
+            _ => text.strip_prefix("file://").unwrap_or(text),
+        };
+        if path.is_empty() || path.contains("://") {
+            return Err(Fault::new(
+                Code::ADDRESS_INVALID,
+                "the address of a rocks server is not a valid URL",
+            )
+            .hint("write https://HOST/PATH, http://HOST/PATH or file:///PATH"));
+        }
+
+        // A `%` is an escape only if no directory has that literal name.
+        let literal_path = base.join(path);
+        if literal_path.exists() {
+            return Ok(Self::directory(&literal_path));
+        }
+        let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+        Ok(Self::directory(&base.join(&*decoded)))
     }
 
     pub fn directory(path: &Path) -> Self {
@@ -91,10 +100,10 @@ impl Server {
     }
 
     /// The directory that holds the file at `url`.
-    pub fn around(url: &Url) -> Self {
+    pub fn from_file_url(url: &Url) -> Self {
         let base = url.join(".").unwrap_or_else(|_| url.clone());
         Self::new(
-            download::shown(&base).trim_end_matches('/').to_owned(),
+            download::redact_url(&base).trim_end_matches('/').to_owned(),
             Location::Http(base),
         )
     }
@@ -108,7 +117,7 @@ impl Server {
     }
 
     #[must_use]
-    pub fn of_user(&self, namespace: Option<&str>) -> Self {
+    pub fn with_namespace(&self, namespace: Option<&str>) -> Self {
         Self {
             namespace: namespace.map(str::to_owned),
             ..self.clone()
@@ -125,17 +134,17 @@ impl Server {
     }
 
     pub fn has_credentials(&self, http: &Downloader) -> bool {
-        matches!(&self.location, Location::Http(url) if http.credentials.names(url))
+        matches!(&self.location, Location::Http(url) if http.credentials.has_entry_for(url))
     }
 
     /// Whether it is a directory that does not exist.
-    pub fn is_gone(&self) -> bool {
+    pub fn is_missing_directory(&self) -> bool {
         matches!(&self.location, Location::Directory(path) if !path.exists())
     }
 
     /// The label with the directory of the namespace.
     pub fn address(&self) -> String {
-        format!("{}/{}", self.label, self.below(""))
+        format!("{}/{}", self.label, self.relative_path(""))
             .trim_end_matches('/')
             .to_owned()
     }
@@ -143,34 +152,39 @@ impl Server {
     /// The directory with the files; `None` for a server behind HTTP.
     pub fn path(&self) -> Option<PathBuf> {
         match &self.location {
-            Location::Directory(path) | Location::Bundle(path) => Some(path.join(self.below(""))),
+            Location::Directory(path) | Location::Bundle(path) => {
+                Some(path.join(self.relative_path("")))
+            }
             Location::Http(_) => None,
         }
     }
 
     /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has all its rocks.
-    fn below(&self, name: &str) -> String {
-        let user = self.namespace.as_ref().filter(|_| !self.is_bundle());
-        user.map_or_else(
-            || name.to_owned(),
-            |user| format!("manifests/{user}/{name}"),
-        )
+    fn relative_path(&self, name: &str) -> String {
+        match &self.namespace {
+            Some(user) if !self.is_bundle() => format!("manifests/{user}/{name}"),
+            _ => name.to_owned(),
+        }
     }
 
     /// The first of these manifests that the server has.
-    pub async fn manifest(&self, http: &Downloader, names: &[&str]) -> Result<Manifest, Failure> {
-        let mut worst = Kind::Missing.of(self.broken(http, "it has no manifest"));
+    pub async fn fetch_manifest(
+        &self,
+        http: &Downloader,
+        names: &[&str],
+    ) -> Result<Manifest, Failure> {
+        let mut worst = FailureKind::Missing.of(self.manifest_error(http, "it has no manifest"));
         for name in names {
-            let failure = match self.one_manifest(http, name).await {
+            let failure = match self.read_manifest(http, name).await {
                 Ok(manifest) => return Ok(manifest),
                 Err(failure) => failure,
             };
             // An earlier answer shows that the server is not just down.
-            if failure.kind == Kind::Down {
-                return Err(if worst.kind == Kind::Missing {
+            if failure.kind == FailureKind::Down {
+                return Err(if worst.kind == FailureKind::Missing {
                     failure
                 } else {
-                    Kind::Refused.of(worst.fault)
+                    FailureKind::Refused.of(worst.fault)
                 });
             }
             if failure.kind > worst.kind {
@@ -180,13 +194,15 @@ impl Server {
         Err(worst)
     }
 
-    async fn one_manifest(&self, http: &Downloader, name: &str) -> Result<Manifest, Failure> {
-        let invalid = |why: String| self.broken(http, &format!("{name} is no manifest: {why}"));
+    async fn read_manifest(&self, http: &Downloader, name: &str) -> Result<Manifest, Failure> {
+        let invalid =
+            |why: String| self.manifest_error(http, &format!("{name} is no manifest: {why}"));
         let url = match &self.location {
-            Location::Http(base) => join(base, &self.below(name)),
+            Location::Http(base) => join(base, &self.relative_path(name)),
             Location::Directory(path) | Location::Bundle(path) => {
-                let bytes = read(&path.join(self.below(name)), MAX_MANIFEST)?;
-                return Manifest::parse(&bytes).map_err(|why| Kind::Refused.of(invalid(why)));
+                let bytes = read_local_file(&path.join(self.relative_path(name)), MAX_MANIFEST)?;
+                return Manifest::parse(&bytes)
+                    .map_err(|why| FailureKind::Refused.of(invalid(why)));
             }
         };
 
@@ -198,25 +214,28 @@ impl Server {
         let mut answer = http.get(&url, conditions, MAX_MANIFEST).await?;
         if answer.status == StatusCode::NOT_MODIFIED {
             // After a redirect, a login page may have confirmed the copy.
-            match copy
-                .filter(|_| answer.url == url)
-                .map(|copy| Manifest::parse(&copy.body))
+            if answer.url == url
+                && let Some(copy) = copy
+                && let Ok(manifest) = Manifest::parse(&copy.body)
             {
-                Some(Ok(manifest)) => return Ok(manifest),
-                _ => answer = http.get(&url, HeaderMap::new(), MAX_MANIFEST).await?,
+                return Ok(manifest);
             }
+            answer = http.get(&url, HeaderMap::new(), MAX_MANIFEST).await?;
         }
 
-        success(&url, &answer)?;
-        let manifest = Manifest::parse(&answer.body).map_err(|why| match is_page(&answer) {
-            true => page(&url, &answer).of(invalid(page_text(&url, &answer))),
-            false => Kind::Refused.of(invalid(why)),
+        ensure_success(&url, &answer)?;
+        let manifest = Manifest::parse(&answer.body).map_err(|why| {
+            if is_web_page(&answer) {
+                classify_web_page(&url, &answer).of(invalid(describe_web_page(&url, &answer)))
+            } else {
+                FailureKind::Refused.of(invalid(why))
+            }
         })?;
         cache::write(&url, &answer);
         Ok(manifest)
     }
 
-    pub async fn file(
+    pub async fn fetch_file(
         &self,
         http: &Downloader,
         name: &str,
@@ -224,29 +243,35 @@ impl Server {
     ) -> Result<Vec<u8>, Failure> {
         let url = match &self.location {
             Location::Directory(path) | Location::Bundle(path) => {
-                return read(&path.join(self.below(name)), limit);
+                return read_local_file(&path.join(self.relative_path(name)), limit);
             }
-            Location::Http(base) => join(base, &self.below(name)),
+            Location::Http(base) => join(base, &self.relative_path(name)),
         };
         let answer = http.get(&url, HeaderMap::new(), limit).await?;
-        success(&url, &answer)?;
-        if is_page(&answer) {
-            let fault = download::failed(&url, &page_text(&url, &answer));
-            return Err(page(&url, &answer).of(fault.hint(download::credentials_hint(&url))));
+        ensure_success(&url, &answer)?;
+        if is_web_page(&answer) {
+            let fault = download::download_error(&url, &describe_web_page(&url, &answer));
+            return Err(
+                classify_web_page(&url, &answer).of(fault.hint(download::credentials_hint(&url)))
+            );
         }
         Ok(answer.body)
     }
 
-    /// Whether the failure only means that the file does not exist: it is the server's answer for any such file.
-    pub async fn lacks(&self, http: &Downloader, failure: &Failure) -> bool {
-        if failure.kind != Kind::Unclear {
-            return failure.kind == Kind::Missing;
+    /// Whether the failure only means that the file does not exist. An unclear answer does if the
+    /// server gives it for a file that certainly does not exist, too.
+    pub async fn is_missing_file(&self, http: &Downloader, failure: &Failure) -> bool {
+        if failure.kind != FailureKind::Unclear {
+            return failure.kind == FailureKind::Missing;
         }
-        let absent = self.of_user(None).file(http, ABSENT, MAX_MANIFEST).await;
-        absent.is_err_and(|absent| absent.kind == Kind::Unclear)
+        let absent = self
+            .with_namespace(None)
+            .fetch_file(http, NONEXISTENT_FILE, MAX_MANIFEST)
+            .await;
+        absent.is_err_and(|absent| absent.kind == FailureKind::Unclear)
     }
 
-    fn broken(&self, http: &Downloader, why: &str) -> Fault {
+    fn manifest_error(&self, http: &Downloader, why: &str) -> Fault {
         let hint = match &self.location {
             _ if self.has_credentials(http) => {
                 "check the address, and that the server still accepts its file of [rocks.credentials]".into()
@@ -270,38 +295,38 @@ fn join(base: &Url, name: &str) -> Url {
     url
 }
 
-pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
+pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes)) {
         Ok(length) if length as u64 > limit => {
-            Err(Kind::Refused.of(download::too_large(&path.to_string_lossy(), limit)))
+            Err(FailureKind::Refused.of(download::too_large_error(&path.to_string_lossy(), limit)))
         }
         Ok(_) => Ok(bytes),
         Err(e) => {
             let fault = Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()));
             let kind = if e.kind() == std::io::ErrorKind::NotFound {
-                Kind::Missing
+                FailureKind::Missing
             } else {
-                Kind::Refused
+                FailureKind::Refused
             };
             Err(kind.of(fault.hint("check that it exists and that you may read it")))
         }
     }
 }
 
-fn success(url: &Url, answer: &Answer) -> Result<(), Failure> {
+fn ensure_success(url: &Url, answer: &Answer) -> Result<(), Failure> {
     let kind = match answer.status {
         status if status.is_success() => return Ok(()),
-        StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => Kind::Missing,
-        StatusCode::FORBIDDEN => Kind::Unclear,
-        status if status.is_server_error() && answer.url == *url => Kind::Down,
-        _ => Kind::Refused,
+        StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => FailureKind::Missing,
+        StatusCode::FORBIDDEN => FailureKind::Unclear,
+        status if status.is_server_error() && answer.url == *url => FailureKind::Down,
+        _ => FailureKind::Refused,
     };
-    Err(kind.of(download::refused(url, answer.status)))
+    Err(kind.of(download::status_error(url, answer.status)))
 }
 
 /// No file of a rocks server begins like HTML.
-pub(super) fn is_page(answer: &Answer) -> bool {
+pub(super) fn is_web_page(answer: &Answer) -> bool {
     let body = answer
         .body
         .strip_prefix("\u{feff}".as_bytes())
@@ -310,20 +335,21 @@ pub(super) fn is_page(answer: &Answer) -> bool {
 }
 
 /// A page behind a redirect asks for a login.
-fn page(url: &Url, answer: &Answer) -> Kind {
+fn classify_web_page(url: &Url, answer: &Answer) -> FailureKind {
     if answer.url == *url {
-        Kind::Unclear
+        FailureKind::Unclear
     } else {
-        Kind::Refused
+        FailureKind::Refused
     }
 }
 
-pub(super) fn page_text(url: &Url, answer: &Answer) -> String {
-    match answer.url == *url {
-        true => "the server answers with a web page".into(),
-        false => format!(
+pub(super) fn describe_web_page(url: &Url, answer: &Answer) -> String {
+    if answer.url == *url {
+        "the server answers with a web page".into()
+    } else {
+        format!(
             "the server redirects to the web page {}",
-            download::shown(&answer.url)
-        ),
+            download::redact_url(&answer.url)
+        )
     }
 }

@@ -1,8 +1,11 @@
-//! The rocks servers of a command, in their order.
+//! Decides which of a command's rocks servers supplies a rock.
 //!
 //! LuaRocks merges its servers and takes the highest version. Anyone can then replace a private rock by publishing its name
 //! with a higher version. Here a rock comes from the first server that has a matching version, and an installed rock from the
 //! server that it came from.
+//!
+//! A rock's *route* is the list of servers to ask for it, in order. A failed server ends the route,
+//! unless [`super::fallback`] allows skipping it. Manifests are read when first needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,9 +19,11 @@ use kctl_shared::proto::v1::RockOrigin;
 use super::index::Index;
 use super::server::Server;
 use crate::Host;
-use crate::download::{self, Credentials, Downloader, Failure, Kind};
+use crate::download::{self, Credentials, Downloader, Failure, FailureKind};
 
-pub const PUBLIC: &str = "https://luarocks.org";
+pub const PUBLIC_SERVER: &str = "https://luarocks.org";
+/// How many other versions an error suggests.
+const MAX_VERSIONS_SHOWN: usize = 8;
 
 /// What the user's configuration says about rocks servers.
 #[derive(Debug)]
@@ -39,16 +44,16 @@ pub struct Servers {
     pub(crate) http: Downloader,
     unreadable: Option<Fault>,
     list: Vec<Server>,
-    choice: Choice,
+    list_source: ListSource,
     /// By the name of the rock, without its namespace.
-    homes: BTreeMap<String, Home>,
+    origins: BTreeMap<String, PinnedOrigin>,
     /// By [`Server::address`].
     indexes: BTreeMap<String, Index>,
 }
 
 /// Where the list of servers comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Choice {
+enum ListSource {
     Default,
     /// The configuration, a lock, a bundle or an installed release.
     Recorded,
@@ -57,21 +62,28 @@ enum Choice {
 
 /// Where an installed rock came from.
 #[derive(Debug, Default)]
-struct Home {
+struct PinnedOrigin {
     namespace: Option<String>,
     /// `None` if the command line names the servers.
     server: Option<Server>,
 }
 
-/// The servers that may supply a rock, as far as their manifests were read.
+/// The result of walking along a rock's route, as far as the manifests were read.
 #[derive(Default)]
-struct Reach<'a> {
+struct RouteWalk<'a> {
     manifests: Vec<(Server, &'a Manifest)>,
     failures: Vec<(Server, &'a Failure)>,
     /// The next server to read.
-    unread: Option<Server>,
+    next_unread: Option<Server>,
     /// The failure that excludes all later servers.
-    stop: Option<Fault>,
+    blocking_error: Option<Fault>,
+}
+
+/// On which servers to look for files that their manifests leave out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SearchDepth {
+    UntilFound,
+    AllServers,
 }
 
 /// A file that a server lists.
@@ -100,93 +112,92 @@ impl Servers {
             directory,
             unreadable,
         } = host.config()?;
-        let credential = |(server, file): (&String, &PathBuf)| {
-            let url = download::url(server).or_else(|| download::url(&format!("https://{server}")));
-            let invalid = || {
-                Fault::new(
-                    Code::CONFIG_INVALID,
-                    "a key of [rocks.credentials] is not the URL of a server",
-                )
-            };
-            Ok((url.ok_or_else(invalid)?, directory.join(file)))
-        };
-        let credentials = Credentials(
-            credentials
-                .iter()
-                .map(credential)
-                .collect::<Result<_, Fault>>()?,
-        );
+        let credentials = parse_credentials(&credentials, &directory)?;
 
-        let (choice, list) = match (named, &servers[..]) {
-            ([], []) => (Choice::Default, vec![Server::parse(PUBLIC, &directory)?]),
-            ([], configured) => (Choice::Recorded, parse_all(configured, &directory)?),
-            (given, _) => (Choice::CommandLine, parse_all(given, Path::new(""))?),
+        let (list_source, list) = match (named, &servers[..]) {
+            ([], []) => (
+                ListSource::Default,
+                vec![Server::parse(PUBLIC_SERVER, &directory)?],
+            ),
+            ([], configured) => (ListSource::Recorded, parse_all(configured, &directory)?),
+            (given, _) => (ListSource::CommandLine, parse_all(given, Path::new(""))?),
         };
         let http = Downloader::new(credentials);
-        let list = distinct(list);
+        let list = deduplicate(list);
         Ok(Self {
             host,
             http,
             unreadable,
             list,
-            choice,
-            homes: BTreeMap::new(),
+            list_source,
+            origins: BTreeMap::new(),
             indexes: BTreeMap::new(),
         })
     }
 
     /// Whether the user chose the servers.
     pub fn is_named(&self) -> bool {
-        self.choice != Choice::Default
+        self.list_source != ListSource::Default
     }
 
     pub fn is_from_command_line(&self) -> bool {
-        self.choice == Choice::CommandLine
+        self.list_source == ListSource::CommandLine
     }
 
     pub fn replace(&mut self, servers: Vec<Server>) {
-        (self.list, self.choice) = (distinct(servers), Choice::Recorded);
+        self.list = deduplicate(servers);
+        self.list_source = ListSource::Recorded;
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Server> {
         self.list.iter()
     }
 
-    /// Takes a rock only from its origin; with servers on the command line, from its namespace on those. The first origin of a
-    /// name counts.
+    /// Makes a rock come only from its origin. Servers on the command line override the origin's
+    /// server, but not its namespace. The first call for a name counts.
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
-    pub fn remember(&mut self, origin: &RockOrigin) -> Result<(), Fault> {
+    pub fn pin_to_origin(&mut self, origin: &RockOrigin) -> Result<(), Fault> {
         let Requirement {
             name, namespace, ..
         } = Requirement::any(&origin.rock);
-        let server = (!self.is_from_command_line())
-            .then(|| server_of(origin))
-            .transpose()?;
-        self.homes.entry(name).or_insert(Home { namespace, server });
+        let server = if self.is_from_command_line() {
+            None
+        } else {
+            Some(server_of(origin)?)
+        };
+        self.origins
+            .entry(name)
+            .or_insert(PinnedOrigin { namespace, server });
         Ok(())
     }
 
-    /// Makes [`Self::remember`] ignore this name.
+    /// Makes [`Self::pin_to_origin`] ignore this name.
     pub fn ignore_origin(&mut self, name: &str) {
-        self.homes.insert(name.to_owned(), Home::default());
+        self.origins
+            .insert(name.to_owned(), PinnedOrigin::default());
     }
 
     pub fn forget_origins(&mut self) {
-        self.homes.clear();
+        self.origins.clear();
     }
 
     /// Remembers the rocks of an installed release, and adds their servers for dependencies that it did not have.
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
-    pub fn follow(&mut self, own: &RockOrigin, libraries: &[RockOrigin]) -> Result<(), Fault> {
+    pub fn follow_release(
+        &mut self,
+        own: &RockOrigin,
+        libraries: &[RockOrigin],
+    ) -> Result<(), Fault> {
         let mut list = if self.is_named() {
             self.list.clone()
         } else {
             Vec::new()
         };
+        // The plugin's own private server must come before the public one.
         let first = server_of(own)?;
         let is_listed = list
             .iter()
@@ -198,7 +209,7 @@ impl Servers {
 
         let mut others = Vec::new();
         for origin in std::iter::once(own).chain(libraries) {
-            self.remember(origin)?;
+            self.pin_to_origin(origin)?;
             others.push(server_of(origin)?);
         }
         others.sort_by_key(Server::is_public);
@@ -206,92 +217,94 @@ impl Servers {
         Ok(())
     }
 
-    fn home(&self, wanted: &Requirement) -> Option<&Home> {
-        let home = self.homes.get(&wanted.name);
-        home.filter(|home| wanted.namespace.is_none() || wanted.namespace == home.namespace)
+    fn find_origin(&self, wanted: &Requirement) -> Option<&PinnedOrigin> {
+        let origin = self.origins.get(&wanted.name);
+        origin.filter(|origin| wanted.namespace.is_none() || wanted.namespace == origin.namespace)
     }
 
     /// The servers to ask for a rock, each with the rock's namespace.
     fn route(&self, wanted: &Requirement) -> Vec<Server> {
-        let home = self.home(wanted);
-        let namespace = home
-            .map_or(&wanted.namespace, |home| &home.namespace)
+        let origin = self.find_origin(wanted);
+        let namespace = origin
+            .map_or(&wanted.namespace, |origin| &origin.namespace)
             .as_deref();
-        let servers = home
-            .and_then(|home| home.server.as_ref())
+        let servers = origin
+            .and_then(|origin| origin.server.as_ref())
             .map_or(&self.list[..], std::slice::from_ref);
         servers
             .iter()
-            .map(|server| server.of_user(namespace))
+            .map(|server| server.with_namespace(namespace))
             .collect()
     }
 
-    fn reach(&self, wanted: &Requirement) -> Reach<'_> {
-        let mut reach = Reach::default();
+    fn walk_route(&self, wanted: &Requirement) -> RouteWalk<'_> {
+        let mut walk = RouteWalk::default();
         let mut route = self.route(wanted).into_iter();
         loop {
             let next = route.next();
-            let mut failures = reach.failures.iter();
-            reach.stop = failures
-                .find_map(|(failed, failure)| failure.stop(&self.http, failed, next.as_ref()));
-            let Some(server) = next.filter(|_| reach.stop.is_none()) else {
-                return reach;
+            let mut failures = walk.failures.iter();
+            walk.blocking_error = failures.find_map(|(failed, failure)| {
+                failure.forbid_fallback(&self.http, failed, next.as_ref())
+            });
+            if walk.blocking_error.is_some() {
+                return walk;
+            }
+            let Some(server) = next else {
+                return walk;
             };
             let Some(index) = self.indexes.get(&server.address()) else {
-                return Reach {
-                    unread: Some(server),
-                    ..reach
+                return RouteWalk {
+                    next_unread: Some(server),
+                    ..walk
                 };
             };
-            reach.manifests.extend(
-                index
-                    .manifest
-                    .iter()
-                    .map(|manifest| (server.clone(), manifest)),
-            );
-            reach.failures.extend(
-                index
-                    .failure
-                    .iter()
-                    .map(|failure| (server.clone(), failure)),
-            );
+            if let Some(manifest) = &index.manifest {
+                walk.manifests.push((server.clone(), manifest));
+            }
+            if let Some(failure) = &index.failure {
+                walk.failures.push((server, failure));
+            }
         }
     }
 
     /// Reads the manifests that may list a rock. Fails if it can read no manifest.
-    async fn load(&mut self, wanted: &Requirement) -> Result<(), Fault> {
-        // The public server must not stand in for servers that kctl cannot know.
-        if let Some(fault) = self.unreadable.clone().filter(|_| !self.is_named()) {
-            return Err(fault);
+    async fn load_manifests(&mut self, wanted: &Requirement) -> Result<(), Fault> {
+        // An unreadable configuration may name private servers, so do not use the public one.
+        if !self.is_named()
+            && let Some(fault) = &self.unreadable
+        {
+            return Err(fault.clone());
         }
-        while let Some(server) = self.reach(wanted).unread {
+        while let Some(server) = self.walk_route(wanted).next_unread {
             let index = Index::read(&server, &self.http).await;
             self.indexes.insert(server.address(), index);
         }
 
-        let reach = self.reach(wanted);
-        let first = reach
+        let walk = self.walk_route(wanted);
+        let first = walk
             .failures
             .first()
             .map(|(_, failure)| failure.fault.clone());
-        match reach.stop.or(first) {
-            Some(fault) if reach.manifests.is_empty() => Err(self.with_home(wanted, fault)),
+        match walk.blocking_error.or(first) {
+            Some(fault) if walk.manifests.is_empty() => Err(self.mention_origin(wanted, fault)),
             _ => Ok(()),
         }
     }
 
-    fn report(&mut self, wanted: &Requirement) {
+    fn warn_of_failure(&mut self, wanted: &Requirement) {
         for server in self.route(wanted) {
-            self.indexes
-                .get_mut(&server.address())
-                .into_iter()
-                .for_each(|index| index.report(self.host));
+            if let Some(index) = self.indexes.get_mut(&server.address()) {
+                index.warn_of_failure(self.host);
+            }
         }
     }
 
     /// Says why kctl asked only one server for a rock.
-    pub fn with_home(&self, wanted: &Requirement, mut fault: Fault) -> Fault {
-        if let Some(server) = self.home(wanted).and_then(|home| home.server.as_ref()) {
+    pub fn mention_origin(&self, wanted: &Requirement, mut fault: Fault) -> Fault {
+        if let Some(server) = self
+            .find_origin(wanted)
+            .and_then(|origin| origin.server.as_ref())
+        {
             fault.message += &format!("; the installed {} came from {}", wanted.name, server.label);
             fault.hint += "; if the rock has moved, name its new server with --rocks-server";
         }
@@ -299,7 +312,7 @@ impl Servers {
     }
 
     /// The error of a server that has failed.
-    pub fn down(&self) -> Option<&Fault> {
+    pub fn first_failure(&self) -> Option<&Fault> {
         self.indexes
             .values()
             .find_map(|index| Some(&index.failure.as_ref()?.fault))
@@ -307,7 +320,7 @@ impl Servers {
 
     /// The names of all rocks in the namespace of `wanted`.
     pub fn names(&self, wanted: &Requirement) -> BTreeSet<&str> {
-        self.reach(wanted)
+        self.walk_route(wanted)
             .manifests
             .into_iter()
             .flat_map(|(_, manifest)| manifest.names())
@@ -326,27 +339,29 @@ impl Servers {
                 file,
             })
         };
-        self.reach(wanted)
+        self.walk_route(wanted)
             .manifests
             .into_iter()
             .flat_map(of_server)
             .collect()
     }
 
-    /// The rocks in the namespace of `part` whose names contain its name.
-    pub async fn search(&mut self, part: &Requirement) -> Result<Vec<Requirement>, Fault> {
-        self.load(part).await?;
+    /// The rocks in the namespace of `pattern` whose names contain its name.
+    pub async fn search(&mut self, pattern: &Requirement) -> Result<Vec<Requirement>, Fault> {
+        self.load_manifests(pattern).await?;
         let names = self
-            .names(part)
+            .names(pattern)
             .into_iter()
-            .filter(|name| name.contains(&part.name));
+            .filter(|name| name.contains(&pattern.name));
         let found: Vec<Requirement> = names
-            .map(|name| Requirement::any(&full_name(part.namespace.as_deref(), name)))
+            .map(|name| Requirement::any(&full_name(pattern.namespace.as_deref(), name)))
             .collect();
-        if let Some(fault) = self.reach(part).stop.filter(|_| found.is_empty()) {
+        if found.is_empty()
+            && let Some(fault) = self.walk_route(pattern).blocking_error
+        {
             return Err(fault);
         }
-        self.report(part);
+        self.warn_of_failure(pattern);
         Ok(found)
     }
 
@@ -355,51 +370,54 @@ impl Servers {
     /// # Errors
     /// That of a server which may have the rock, and which kctl must not skip.
     pub async fn find(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
-        self.look(wanted, false).await?;
-        self.found(wanted)
+        self.fill_indexes(wanted, SearchDepth::UntilFound).await?;
+        self.collect_offers(wanted)
     }
 
     /// The files of a rock for all versions of Lua.
     pub async fn find_all(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
-        self.look(wanted, true).await?;
-        self.found(wanted)
+        self.fill_indexes(wanted, SearchDepth::AllServers).await?;
+        self.collect_offers(wanted)
     }
 
-    async fn look(&mut self, wanted: &Requirement, everywhere: bool) -> Result<(), Fault> {
-        self.load(wanted).await?;
+    async fn fill_indexes(
+        &mut self,
+        wanted: &Requirement,
+        depth: SearchDepth,
+    ) -> Result<(), Fault> {
+        self.load_manifests(wanted).await?;
         for server in self.route(wanted) {
             let is_reached = self
-                .reach(wanted)
+                .walk_route(wanted)
                 .manifests
                 .iter()
                 .any(|(reached, _)| *reached == server);
-            let Some(index) = self
-                .indexes
-                .get_mut(&server.address())
-                .filter(|_| is_reached)
-            else {
+            if !is_reached {
+                continue;
+            }
+            let Some(index) = self.indexes.get_mut(&server.address()) else {
                 continue;
             };
-            if everywhere || !index.has(wanted) {
+            if depth == SearchDepth::AllServers || !index.has(wanted) {
                 index.add_unlisted(&server, &self.http, wanted).await;
             }
-            if !everywhere && index.has(wanted) {
+            if depth == SearchDepth::UntilFound && index.has(wanted) {
                 break;
             }
         }
         Ok(())
     }
 
-    fn found(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
+    fn collect_offers(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
         let offers = self.offers(wanted);
-        if self.reach(wanted).stop.is_some()
+        if self.walk_route(wanted).blocking_error.is_some()
             && !offers
                 .iter()
                 .any(|offer| wanted.admits(&offer.file.version))
         {
             return Err(self.not_found(wanted));
         }
-        self.report(wanted);
+        self.warn_of_failure(wanted);
         Ok(offers)
     }
 
@@ -415,9 +433,9 @@ impl Servers {
             .ok_or_else(|| self.not_found(wanted))
     }
 
-    /// The first rock with a usual name for a plugin. A stranger may have published that name on the public server. So that
+    /// The first rock with a usual name for a plugin. Anyone may have published that name on the public server. So that
     /// server counts only if the user named it; for a plugin that is installed, only on the command line.
-    pub async fn rock_for_plugin(
+    pub async fn find_rock_for_plugin(
         &mut self,
         plugin: &str,
         is_installed: bool,
@@ -425,29 +443,29 @@ impl Servers {
         if !self.is_named() {
             return Ok(None);
         }
-        let usual = ["kong-plugin-", "", "kong-"]
+        let usual_names = ["kong-plugin-", "", "kong-"]
             .map(|prefix| Requirement::any(&format!("{prefix}{plugin}")));
-        let mut offers = Vec::new();
-        for wanted in &usual {
-            self.look(wanted, false).await?;
+        for wanted in &usual_names {
+            self.fill_indexes(wanted, SearchDepth::UntilFound).await?;
         }
-        usual
+        let mut offers: Vec<_> = usual_names
             .iter()
-            .for_each(|wanted| offers.extend(self.offers(wanted)));
-        offers.retain(|offer| {
-            !is_installed || self.is_from_command_line() || !offer.server.is_public()
-        });
+            .flat_map(|name| self.offers(name))
+            .collect();
+        if is_installed && !self.is_from_command_line() {
+            offers.retain(|offer| !offer.server.is_public());
+        }
 
-        let place = |offer: &&Offer| {
+        let server_rank = |offer: &&Offer| {
             self.list
                 .iter()
                 .position(|server| server.label == offer.server.label)
         };
-        let Some(offer) = offers.iter().min_by_key(place) else {
+        let Some(offer) = offers.iter().min_by_key(server_rank) else {
             return self
-                .reach(&usual[0])
-                .stop
-                .or_else(|| self.down().cloned())
+                .walk_route(&usual_names[0])
+                .blocking_error
+                .or_else(|| self.first_failure().cloned())
                 .map_or(Ok(None), Err);
         };
         let version = offer.file.version.to_string();
@@ -458,18 +476,19 @@ impl Servers {
         }))
     }
 
+    /// Says where kctl has looked and which server failed, and suggests other versions or names.
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
         let name = wanted.full_name();
-        let reach = self.reach(wanted);
+        let walk = self.walk_route(wanted);
         let rock = wanted
             .version()
             .map_or_else(|| name.clone(), |version| format!("{name} {version}"));
-        let asked: Vec<String> = reach
+        let addresses: Vec<String> = walk
             .manifests
             .iter()
             .map(|(server, _)| server.address())
             .collect();
-        let missing = format!("{rock} is not on {}", asked.join(" or "));
+        let missing = format!("{rock} is not on {}", addresses.join(" or "));
 
         let mut versions: Vec<String> = self
             .offers(wanted)
@@ -477,35 +496,41 @@ impl Servers {
             .map(|offer| offer.file.version.to_string())
             .collect();
         versions.dedup();
-        versions.truncate(8);
-        let near = Manifest::near(self.names(wanted).into_iter(), &wanted.name).into_iter();
-        let near: Vec<String> = near
-            .map(|near| full_name(wanted.namespace.as_deref(), near))
+        versions.truncate(MAX_VERSIONS_SHOWN);
+        let similar_names =
+            Manifest::near(self.names(wanted).into_iter(), &wanted.name).into_iter();
+        let similar_names: Vec<String> = similar_names
+            .map(|similar_names| full_name(wanted.namespace.as_deref(), similar_names))
             .collect();
-        let (message, hint) = match (&versions[..], &near[..]) {
+        let (message, hint) = match (&versions[..], &similar_names[..]) {
             ([], []) => (
                 missing,
                 format!("kctl plugin search WORD; for a directory write ./{name}"),
             ),
-            ([], near) => (missing, format!("did you mean {}?", near.join(" or "))),
+            ([], similar_names) => (
+                missing,
+                format!("did you mean {}?", similar_names.join(" or ")),
+            ),
             (versions, _) => (
                 format!("{missing}; there are {}", versions.join(", ")),
                 format!("name one of them, e.g. {name}@{}", versions[0]),
             ),
         };
 
-        let and = |fault: &Fault| {
+        let with_cause = |fault: &Fault| {
             Fault::new(
                 fault.code.clone(),
                 format!("{message}; and {}", fault.message),
             )
         };
-        let fault = match (&reach.stop, reach.failures.first()) {
-            (Some(stop), _) => and(stop).hint(stop.hint.clone()),
-            (None, Some((_, down))) => and(&down.fault).hint(hint),
+        let fault = match (&walk.blocking_error, walk.failures.first()) {
+            (Some(blocking_error), _) => {
+                with_cause(blocking_error).hint(blocking_error.hint.clone())
+            }
+            (None, Some((_, down))) => with_cause(&down.fault).hint(hint),
             (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
         };
-        self.with_home(wanted, fault)
+        self.mention_origin(wanted, fault)
     }
 
     /// Downloads the first file of a version that arrives: another file of the same server, or that of a mirror.
@@ -519,22 +544,26 @@ impl Servers {
             let mut others = failures
                 .iter()
                 .filter(|(failed, _)| *failed != offer.server);
-            if let Some(stop) =
-                others.find_map(|(failed, why)| why.stop(&self.http, failed, Some(&offer.server)))
-            {
-                return Err(stop);
+            if let Some(blocking_error) = others.find_map(|(failed, why)| {
+                why.forbid_fallback(&self.http, failed, Some(&offer.server))
+            }) {
+                return Err(blocking_error);
             }
 
             let name = offer.file.to_string();
-            match offer.server.file(&self.http, &name, MAX_COMPRESSED).await {
+            match offer
+                .server
+                .fetch_file(&self.http, &name, MAX_COMPRESSED)
+                .await
+            {
                 Ok(bytes) => {
                     failures
                         .iter()
-                        .for_each(|(_, failure)| self.host.skipped(&failure.fault.message));
+                        .for_each(|(_, failure)| self.host.report_skipped(&failure.fault.message));
                     return Ok((offer, bytes));
                 }
                 Err(Failure {
-                    kind: Kind::Unclear | Kind::Refused,
+                    kind: FailureKind::Unclear | FailureKind::Refused,
                     fault,
                 }) => return Err(fault),
                 Err(failure) => failures.push((offer.server, failure)),
@@ -543,9 +572,28 @@ impl Servers {
         let first = failures.into_iter().next();
         Err(first.map_or_else(
             || self.not_found(wanted),
-            |(_, failure)| self.with_home(wanted, failure.fault),
+            |(_, failure)| self.mention_origin(wanted, failure.fault),
         ))
     }
+}
+
+fn parse_credentials(
+    files_by_server: &BTreeMap<String, PathBuf>,
+    directory: &Path,
+) -> Result<Credentials, Fault> {
+    let mut entries = Vec::new();
+    for (server, file) in files_by_server {
+        let url = download::parse_url(server)
+            .or_else(|| download::parse_url(&format!("https://{server}")));
+        let url = url.ok_or_else(|| {
+            Fault::new(
+                Code::CONFIG_INVALID,
+                "a key of [rocks.credentials] is not the URL of a server",
+            )
+        })?;
+        entries.push((url, directory.join(file)));
+    }
+    Ok(Credentials(entries))
 }
 
 fn server_of(origin: &RockOrigin) -> Result<Server, Fault> {
@@ -555,7 +603,7 @@ fn server_of(origin: &RockOrigin) -> Result<Server, Fault> {
     })
 }
 
-fn distinct(servers: Vec<Server>) -> Vec<Server> {
+fn deduplicate(servers: Vec<Server>) -> Vec<Server> {
     let mut seen = BTreeSet::new();
     servers
         .into_iter()

@@ -263,7 +263,7 @@ async fn find_rock(
         return Ok(origin);
     }
     let found = Servers::open(servers, &Terminal)?
-        .rock_for_plugin(&entry.name, installed_plugin.is_some())
+        .find_rock_for_plugin(&entry.name, installed_plugin.is_some())
         .await?;
     found.ok_or_else(|| {
         let message =

@@ -8,7 +8,7 @@ use kctl_rocks::{LockedRock, bundle};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_source::{Fetched, Reference, Request, Source};
+use kctl_source::{FetchedSources, Reference, Request, Source};
 use serde::Serialize;
 
 use super::source::{self, Destination, Terminal};
@@ -28,7 +28,7 @@ struct BundleOutput {
 pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
     let references = Reference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
     let mut fetched =
-        Fetched::new(Request::new(args.rocks.options(), references), &Terminal).await?;
+        FetchedSources::new(Request::new(args.rocks.options(), references), &Terminal).await?;
 
     let mut plugins = fetched.each_plugin()?;
     let destination = Destination {
@@ -72,7 +72,7 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
 
 /// Reads the downloaded rocks, and updates their file names and digests in the lock. These change
 /// where a rockspec and its sources have become one source rock.
-fn read_rock_files(fetched: &Fetched, entries: &mut [LockedRock]) -> Outcome<bundle::Files> {
+fn read_rock_files(fetched: &FetchedSources, entries: &mut [LockedRock]) -> Outcome<bundle::Files> {
     let mut files = bundle::Files::new();
     for entry in entries {
         let Some(rock) = fetched

@@ -15,7 +15,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeView, PluginView};
-use kctl_source::{Destination, PUBLIC};
+use kctl_source::{Destination, PUBLIC_SERVER};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -78,7 +78,7 @@ impl Destination for Image {
             missing.join(", ")
         );
         Err(Fault::new(Code::MISSING_DEPENDENCY, message).hint(format!(
-            "name their files after the plugin, or add --rocks-server {PUBLIC}; if the image has them: --provided {}",
+            "name their files after the plugin, or add --rocks-server {PUBLIC_SERVER}; if the image has them: --provided {}",
             missing.join(",")
         )))
     }

@@ -87,7 +87,7 @@ impl SourceLinter<'_> {
         let plugin = match pack(self.source, &self.options) {
             Ok(loaded) => self.lint_package(loaded)?,
             Err(fault) if fault.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
-                let names = self.source.several(&self.options)?;
+                let names = self.source.list_plugins(&self.options)?;
                 return names.iter().map(|name| self.lint_by_name(name)).collect();
             }
             Err(fault) if fault.code == Code::SOURCE_UNREADABLE => return Err(fault.into()),

@@ -87,7 +87,7 @@ pub(super) async fn find_origin(
     servers.forget_origins();
     let origin = match &plugin.origin {
         Some(origin) => origin.clone(),
-        None => servers.rock_for_plugin(name, true).await?.ok_or_else(|| {
+        None => servers.find_rock_for_plugin(name, true).await?.ok_or_else(|| {
             let message = format!(
                 "{name} was not installed by name, and no server of --rocks-server has a rock of its name"
             );
@@ -95,7 +95,7 @@ pub(super) async fn find_origin(
                 .hint("name its server, or install its rock: kctl plugin install ROCK")
         })?,
     };
-    servers.remember(&origin)?;
+    servers.pin_to_origin(&origin)?;
     Ok(origin)
 }
 

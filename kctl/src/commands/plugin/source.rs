@@ -11,7 +11,9 @@ use std::path::Path;
 
 use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
 use kctl_shared::fault::Fault;
-use kctl_source::{Config, Fetched, Host, Options, PluginChoice, Reference, Request, Source};
+use kctl_source::{
+    Config, FetchedSources, Host, Options, PluginChoice, Reference, Request, Source,
+};
 
 use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
 use crate::fail::Outcome;
@@ -34,11 +36,11 @@ impl Host for Terminal {
         context::load_rocks_config()
     }
 
-    fn fetching(&self, url: &str) {
+    fn report_download(&self, url: &str) {
         eprintln!("… fetching   {url}");
     }
 
-    fn skipped(&self, what: &str) {
+    fn report_skipped(&self, what: &str) {
         eprintln!("▲ skipped    {what}");
     }
 }
@@ -115,7 +117,7 @@ pub async fn run_without_cluster(
     kong: Option<KongTarget>,
     command: impl AsyncFnOnce(&Source) -> Outcome,
 ) -> Outcome {
-    let mut fetched = Fetched::new(args.request()?, &Terminal).await?;
+    let mut fetched = FetchedSources::new(args.request()?, &Terminal).await?;
     let mut plugins = fetched.one_plugin();
     let destination = Destination {
         cluster: None,
@@ -130,7 +132,7 @@ pub async fn run_without_cluster(
 
 /// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has to be written.
 pub async fn add_dependencies(
-    fetched: &mut Fetched,
+    fetched: &mut FetchedSources,
     plugins: &mut [Source],
     destination: &impl kctl_source::Destination,
 ) -> Result<Option<NewLock>, Fault> {

@@ -2,7 +2,7 @@
 
 use kctl_package::LoadedPackage;
 use kctl_shared::codes::Code;
-use kctl_source::{Destination, Fetched, Request, Source};
+use kctl_source::{Destination, FetchedSources, Request, Source};
 
 use crate::commands::plugin::source::{self, NewLock, Terminal};
 use crate::fail::{CliError, Outcome};
@@ -24,7 +24,11 @@ pub async fn resolve(
     destination: &impl Destination,
     single_plugin_option: Option<&str>,
 ) -> Outcome<Vec<ResolvedPlugin>> {
-    let mut fetched = Fetched::new(request.replacing(destination).await?, &Terminal).await?;
+    let mut fetched = FetchedSources::new(
+        request.with_installed_origins(destination).await?,
+        &Terminal,
+    )
+    .await?;
 
     let mut sources = fetched.each_plugin()?;
     if let Some(option) = single_plugin_option

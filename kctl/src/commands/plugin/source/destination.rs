@@ -4,7 +4,7 @@ use kctl_package::{KnownKong, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
-use kctl_source::PUBLIC;
+use kctl_source::PUBLIC_SERVER;
 
 use crate::command_context::CommandContext;
 use crate::commands::plugin::{catalogue, release};
@@ -50,14 +50,16 @@ impl kctl_source::Destination for Destination<'_> {
 
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault> {
         let missing = missing.join(", ");
-        let question = format!("The plugin depends on {missing}. Fetch from {PUBLIC}?");
+        let question = format!("The plugin depends on {missing}. Fetch from {PUBLIC_SERVER}?");
         if self.may_ask
             && confirmation::ask_yes_or_no(&question)
                 .map_err(|e| Fault::new(Code::IO, e.to_string()))?
         {
             return Ok(true);
         }
-        eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");
+        eprintln!(
+            "▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC_SERVER}"
+        );
         Ok(false)
     }
 }

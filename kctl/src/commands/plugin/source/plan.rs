@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_rocks::Requirement;
 use kctl_shared::plural;
-use kctl_source::{Fetched, Resolution, Rock, Servers};
+use kctl_source::{FetchedSources, Resolution, Rock, Servers};
 
 use crate::output::{build_table, render_table};
 
@@ -66,7 +66,7 @@ fn describe_unknown_owners(resolution: &Resolution, rocks: &[Rock]) -> BTreeSet<
         .collect()
 }
 
-pub(super) fn print(fetched: &Fetched, resolution: &Resolution) {
+pub(super) fn print(fetched: &FetchedSources, resolution: &Resolution) {
     let rocks = &fetched.rocks;
     if rocks.is_empty() {
         return;
@@ -116,7 +116,7 @@ fn print_sources(rocks: &[Rock]) {
     }
 }
 
-fn print_notes(fetched: &Fetched, resolution: &Resolution) {
+fn print_notes(fetched: &FetchedSources, resolution: &Resolution) {
     for (rock, files) in &resolution.left_out {
         eprintln!(
             "▲ left out   {} of {rock}: kctl packs only the Lua files of a library",

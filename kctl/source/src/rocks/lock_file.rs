@@ -1,0 +1,65 @@
+//! A lock that a command has read, from `--lock` or from a bundle, and the errors for downloads that
+//! do not match it.
+
+use kctl_rocks::{Lock, LockedRock, Requirement};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+#[derive(Debug)]
+pub struct LockFile {
+    /// How messages name it.
+    pub label: String,
+    pub lock: Lock,
+    pub is_bundled: bool,
+}
+
+impl LockFile {
+    pub fn mismatch_error(&self, what: &str) -> Fault {
+        let hint = if self.is_bundled {
+            "write the bundle again, with --kong for the version of these nodes"
+        } else {
+            "name what the lock has, or delete the lock to resolve again"
+        };
+        Fault::new(
+            Code::LOCK_MISMATCH,
+            format!("{} does not fit: {what}", self.label),
+        )
+        .hint(hint)
+    }
+
+    /// # Errors
+    /// `SHA256_MISMATCH` unless the two values are equal.
+    pub fn check(
+        &self,
+        what: &str,
+        found: &dyn ToString,
+        locked: &dyn ToString,
+    ) -> Result<(), Fault> {
+        let found = found.to_string();
+        let locked = locked.to_string();
+        if found == locked {
+            return Ok(());
+        }
+        let message = format!(
+            "{what} is {found}, but {} names {locked}; nothing was changed",
+            self.label
+        );
+        Err(Fault::new(Code::SHA256_MISMATCH, message).hint(
+            "find out why it has changed; to accept the change, delete the lock or write the bundle again",
+        ))
+    }
+
+    pub fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
+        match self.lock.rock(&wanted.name) {
+            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => {
+                Ok(rock)
+            }
+            Some(rock) => Err(self.mismatch_error(&format!(
+                "it has {} {}, not {wanted}",
+                rock.full_name(),
+                rock.version
+            ))),
+            None => Err(self.mismatch_error(&format!("it does not have {}", wanted.full_name()))),
+        }
+    }
+}

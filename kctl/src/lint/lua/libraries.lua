@@ -7,63 +7,107 @@ local pcall, type, standin, imitate = pcall, type, doubt.standin, doubt.imitate
 local ROOT = "/usr/local/share/lua/5.1/"
 local NO_FILE = "No such file or directory"
 
--- Records that the code wants something from the node. Returns a stand-in with `lent`, else nil.
-local function of_node(what, name)
+-- Records that the code wants something from the node. Returns a stand-in with `simulates_node`, else nil.
+local function request_from_node(what, name)
   local wanted = what .. " " .. tostring(name)
   doubt.guess(wanted)
-  M.asked[#M.asked + 1] = wanted
-  return M.lent and standin(wanted) or nil
+  M.node_needs[#M.node_needs + 1] = wanted
+  return M.simulates_node and standin(wanted) or nil
 end
 
 -- Files ---------------------------------------------------------------------------------------------------------------
 
 -- The contents of the release's file at a path, and its name in Lua's messages.
-local function packed(path)
+local function read_release_file(path)
   path = tostring(path):gsub("/%.%f[/]", ""):gsub("//+", "/")
-  for _ in path:gmatch("/%.%./") do path = path:gsub("/[^/]+/%.%./", "/", 1) end
-  if path:sub(1, #ROOT) == ROOT then return host.file(path:sub(#ROOT + 1)) end
+  for _ in path:gmatch("/%.%./") do
+    path = path:gsub("/[^/]+/%.%./", "/", 1)
+  end
+  if path:sub(1, #ROOT) == ROOT then
+    return host.file(path:sub(#ROOT + 1))
+  end
 end
 
-local function reader(text)
-  local at, file = 1, {}
-  function file.read(_, how)
-    how = tostring(how or "l"):gsub("^%*", "")
-    if at > #text then return how:find("^a") and "" or nil end
-    local is_line = not (how:find("^a") or tonumber(how))
-    local last = is_line and text:find("\n", at, true) or tonumber(how) and at + how - 1 or #text
-    local part = text:sub(at, last)
-    at = last + 1
-    if how:find("^n") then return tonumber(part) end
-    return how:find("^l") and (part:gsub("\n$", "")) or part
+-- A file handle that reads from `text`.
+local function new_file_handle(text)
+  local position, file = 1, {}
+  function file.read(_, format)
+    format = tostring(format or "l"):gsub("^%*", "")
+    if position > #text then
+      return format:find("^a") and "" or nil
+    end
+    local is_line = not (format:find("^a") or tonumber(format))
+    local last = is_line and text:find("\n", position, true) or tonumber(format) and position + format - 1 or #text
+    local part = text:sub(position, last)
+    position = last + 1
+    if format:find("^n") then
+      return tonumber(part)
+    end
+    return format:find("^l") and (part:gsub("\n$", "")) or part
   end
-  function file.lines(_, how) return function() return file:read(how) end end
-  function file.close() return true end
+  function file.lines(_, format)
+    return function()
+      return file:read(format)
+    end
+  end
+  function file.close()
+    return true
+  end
   return imitate(file, "a file")
 end
 
-local function missing(path) return nil, tostring(path) .. ": " .. NO_FILE, 2 end
+local function missing(path)
+  return nil, tostring(path) .. ": " .. NO_FILE, 2
+end
 local function open(path)
-  local text = packed(path)
-  local file = text and reader(text) or of_node("the file", path)
-  if file then return file end
+  local text = read_release_file(path)
+  local file = text and new_file_handle(text) or request_from_node("the file", path)
+  if file then
+    return file
+  end
   return missing(path)
 end
 
 _G.io = imitate({
   open = open,
-  lines = function(path) return (open(path) or error(select(2, missing(path)), 2)):lines() end,
-  popen = function(command) return of_node("the command", command), NO_FILE, 2 end,
-  read = function() end, write = function() return true end, close = function() return true end,
-  stdout = standin "io.stdout", stderr = standin "io.stderr", stdin = standin "io.stdin",
+  lines = function(path)
+    return (open(path) or error(select(2, missing(path)), 2)):lines()
+  end,
+  popen = function(command)
+    return request_from_node("the command", command), NO_FILE, 2
+  end,
+  read = function() end,
+  write = function()
+    return true
+  end,
+  close = function()
+    return true
+  end,
+  stdout = standin("io.stdout"),
+  stderr = standin("io.stderr"),
+  stdin = standin("io.stdin"),
 }, "io")
 
 _G.os = imitate({
-  time = os.time, date = os.date, clock = os.clock, difftime = os.difftime,
-  getenv = function(name) return of_node("the environment variable", name) end,
-  execute = function() M.executed = "os.execute" return nil, "exit", 1 end,
-  remove = missing, rename = missing,
-  setlocale = function() return "C" end,
-  tmpname = function() return "/tmp/lua_000000" end,
+  time = os.time,
+  date = os.date,
+  clock = os.clock,
+  difftime = os.difftime,
+  getenv = function(name)
+    return request_from_node("the environment variable", name)
+  end,
+  execute = function()
+    M.executed = "os.execute"
+    return nil, "exit", 1
+  end,
+  remove = missing,
+  rename = missing,
+  setlocale = function()
+    return "C"
+  end,
+  tmpname = function()
+    return "/tmp/lua_000000"
+  end,
 }, "os")
 function os.exit()
   M.exited = true
@@ -72,12 +116,16 @@ end
 
 package.path, package.cpath = ROOT .. "?.lua;" .. ROOT .. "?/init.lua;;", "/usr/local/lib/lua/5.1/?.so;;"
 package.preload, package.loaders, package.loadlib = {}, {}, nil
-for index = 1, 4 do package.loaders[index] = standin "package.loaders" end
+for index = 1, 4 do
+  package.loaders[index] = standin("package.loaders")
+end
 package.searchers = package.loaders
 function package.searchpath(name, templates)
   for template in templates:gmatch("[^;]+") do
     local path = template:gsub("%?", (name:gsub("%.", "/")))
-    if packed(path) then return path end
+    if read_release_file(path) then
+      return path
+    end
   end
   return nil, "no file"
 end
@@ -91,7 +139,9 @@ local function load(chunk, name, _, env)
     local parts = {}
     for _ = 1, 10000 do
       local part = chunk()
-      if part == nil or part == "" then break end
+      if part == nil or part == "" then
+        break
+      end
       parts[#parts + 1] = part
     end
     chunk, name = table.concat(parts), name or "=(load)"
@@ -101,17 +151,25 @@ local function load(chunk, name, _, env)
     doubt.guess("bytecode")
     return nil, "attempt to load chunk with wrong mode"
   end
-  local made, err = load_text(chunk, name)
-  if made and env then setfenv(made, env) end
-  return made, err
+  local compiled, err = load_text(chunk, name)
+  if compiled and env then
+    setfenv(compiled, env)
+  end
+  return compiled, err
 end
 _G.load, _G.loadstring = load, load
 
 local function loadfile(path, mode, env)
-  local text, name = packed(path)
-  if text then return load(text, name, mode, env) end
-  local chunk = of_node("the file", path)
-  if chunk then return function() return chunk end end
+  local text, name = read_release_file(path)
+  if text then
+    return load(text, name, mode, env)
+  end
+  local chunk = request_from_node("the file", path)
+  if chunk then
+    return function()
+      return chunk
+    end
+  end
   return nil, "cannot open " .. tostring(path)
 end
 _G.loadfile = loadfile
@@ -127,7 +185,9 @@ local function getinfo(which)
     chunk = M.util.funcinfo(which).source
   else
     chunk, line = select(2, pcall(error, "", (tonumber(which) or 1) + 2)):match("^(.*):(%d+): $")
-    if not chunk then return nil end
+    if not chunk then
+      return nil
+    end
     chunk = "@" .. chunk
   end
   local path = M.compiled[chunk] and ROOT .. M.compiled[chunk] or "?"
@@ -135,13 +195,33 @@ local function getinfo(which)
 end
 
 _G.debug = imitate({
-  getinfo = getinfo, traceback = function(text) return text or "" end, getregistry = function() return {} end,
-  getlocal = function() end, getupvalue = function() end, setupvalue = function() end, upvalueid = function() end,
-  gethook = function() end, sethook = function() end, getmetatable = getmetatable, getfenv = getfenv, setfenv = setfenv,
-  setmetatable = function(value, mt) if type(value) == "table" then setmetatable(value, mt) end return value end,
+  getinfo = getinfo,
+  traceback = function(text)
+    return text or ""
+  end,
+  getregistry = function()
+    return {}
+  end,
+  getlocal = function() end,
+  getupvalue = function() end,
+  setupvalue = function() end,
+  upvalueid = function() end,
+  gethook = function() end,
+  sethook = function() end,
+  getmetatable = getmetatable,
+  getfenv = getfenv,
+  setfenv = setfenv,
+  setmetatable = function(value, mt)
+    if type(value) == "table" then
+      setmetatable(value, mt)
+    end
+    return value
+  end,
 }, "debug")
 
 _G.jit = standin("jit", { version = jit.version, version_num = jit.version_num, os = "Linux", arch = jit.arch })
-string.dump = standin "string.dump"
+string.dump = standin("string.dump")
 local collect = collectgarbage
-_G.collectgarbage = imitate(function(what) return what == "count" and collect("count") or 0 end, "collectgarbage")
+_G.collectgarbage = imitate(function(what)
+  return what == "count" and collect("count") or 0
+end, "collectgarbage")

@@ -1,4 +1,5 @@
 //! The command line as clap types, one file per noun. It holds no behaviour.
+//! The doc comments on commands and arguments are their help texts.
 //!
 //! Shared arguments come last in a command, each set under its own heading, in the order of use: source, target, rollout,
 //! operation.

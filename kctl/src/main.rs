@@ -37,8 +37,8 @@ fn main() -> ExitCode {
         .first()
         .and_then(|program| Path::new(program).file_name()?.to_str())
     {
-        Some("kctl-control-plane") => return member(args),
-        Some("kctl-node-agent") => return agent(args),
+        Some("kctl-control-plane") => return run_member(args),
+        Some("kctl-node-agent") => return run_agent(args),
         Some(keeper::PROGRAM) => {
             allocator::tune_for_agent();
             return keeper::main(&args);
@@ -46,19 +46,19 @@ fn main() -> ExitCode {
         _ => {}
     }
     match args.get(1).and_then(|a| a.to_str()) {
-        Some("control-plane") => member(args.split_off(1)),
+        Some("control-plane") => run_member(args.split_off(1)),
         Some(lint::SANDBOX_SUBCOMMAND) => lint::main(),
-        Some("node-agent") => agent(args.split_off(1)),
+        Some("node-agent") => run_agent(args.split_off(1)),
         _ => commands::run(args),
     }
 }
 
-fn member(args: Vec<OsString>) -> ExitCode {
+fn run_member(args: Vec<OsString>) -> ExitCode {
     allocator::tune_for_member();
     kctl_control_plane::main(args)
 }
 
-fn agent(args: Vec<OsString>) -> ExitCode {
+fn run_agent(args: Vec<OsString>) -> ExitCode {
     allocator::tune_for_agent();
     kctl_node_agent::main(args)
 }

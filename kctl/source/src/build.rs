@@ -170,7 +170,7 @@ fn copy(from: &Path, to: &Path, total: &mut CopiedSize) -> Result<(), Fault> {
         let destination = to.join(entry.file_name());
         let metadata = entry.metadata().map_err(build_error)?;
         total.files += 1;
-        total.bytes += found.len();
+        total.bytes += metadata.len();
         if total.files > MAX_FILES || total.bytes > MAX_BYTES {
             let message =
                 format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");

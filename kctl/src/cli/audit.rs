@@ -1,11 +1,11 @@
-//! `kctl audit …`.
+//! The arguments and help texts of `kctl audit …`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::change::duration;
+use super::change::parse_duration;
 use crate::complete;
 
 #[derive(Clone, Debug, Args)]
@@ -20,7 +20,7 @@ pub struct AuditArgs {
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, add = complete::operations(complete::Operations::RecentIds))]
     pub operation: String,
     /// Only records of the last hours or days, e.g. 1h.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub since: Option<Duration>,
 }
 

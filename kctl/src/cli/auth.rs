@@ -1,11 +1,11 @@
-//! `kctl auth …` and `kctl context …`.
+//! The arguments and help texts of `kctl auth …` and `kctl context …`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::change::{ReasonArgs, duration};
+use super::change::{ReasonArgs, parse_duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -67,7 +67,7 @@ pub struct TokenArgs {
 #[derive(Clone, Debug, Args)]
 pub struct TtlArgs {
     /// How long it is valid.
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub ttl: Duration,
     #[command(flatten)]
     pub reason: ReasonArgs,
@@ -85,7 +85,7 @@ pub struct JoinTokenArgs {
     #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
     /// How many machines may join with it; for nodes also `unlimited`.
-    #[arg(long, default_value_t = 1, value_parser = uses)]
+    #[arg(long, default_value_t = 1, value_parser = parse_uses)]
     pub uses: u32,
     #[command(flatten)]
     pub life: TtlArgs,
@@ -144,7 +144,7 @@ pub enum ContextCommand {
     },
 }
 
-fn uses(text: &str) -> Result<u32, String> {
+fn parse_uses(text: &str) -> Result<u32, String> {
     match text {
         "unlimited" => Ok(kctl_shared::certificate::UNLIMITED_USES),
         number => number

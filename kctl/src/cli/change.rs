@@ -61,16 +61,17 @@ pub struct TargetArgs {
 impl std::fmt::Display for TargetArgs {
     /// The options as a user types them for a cluster.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let all = (self.all_nodes || self.local).then(|| "--all-nodes".to_owned());
-        let group = self.group.iter().map(|group| format!("--group {group}"));
-        let nodes = self.nodes.iter().map(|node| format!("--node {node}"));
-        f.write_str(
-            &all.into_iter()
-                .chain(group)
-                .chain(nodes)
-                .collect::<Vec<_>>()
-                .join(" "),
-        )
+        let mut options = Vec::new();
+        if self.all_nodes || self.local {
+            options.push("--all-nodes".to_owned());
+        }
+        if let Some(group) = &self.group {
+            options.push(format!("--group {group}"));
+        }
+        for node in &self.nodes {
+            options.push(format!("--node {node}"));
+        }
+        f.write_str(&options.join(" "))
     }
 }
 
@@ -94,13 +95,13 @@ pub struct RolloutArgs {
     /// Start the next wave only after this wave was healthy for so long.
     ///
     /// Healthy means: the plugin is loaded, the agent is connected, Kong is ready, and clients are served as well as before.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub bake: Option<Duration>,
     /// Time limit for one node in one step.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub node_deadline: Option<Duration>,
     /// Apply --on-failure when no node finishes for so long. Default: no limit.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub progress_deadline: Option<Duration>,
     /// Wait for `kctl operation promote` after this wave: canary (the first), each, or a number; repeatable.
     #[arg(long, value_name = "WAVE", value_delimiter = ',')]
@@ -184,7 +185,7 @@ pub struct FlowArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop watching after this time; the operation continues.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Reason for the change, recorded in the audit log.
     #[arg(
@@ -213,7 +214,7 @@ pub struct FlowArgs {
 }
 
 /// The word for a value, which is the same on the command line and in requests; empty for `None`.
-pub fn word(value: Option<impl ValueEnum>) -> String {
+pub fn value_name(value: Option<impl ValueEnum>) -> String {
     value
         .and_then(|value| value.to_possible_value())
         .map(|value| value.get_name().to_owned())
@@ -221,7 +222,7 @@ pub fn word(value: Option<impl ValueEnum>) -> String {
 }
 
 /// `30s`, `5m`, `1h30m`, `250ms`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let span: jiff::SignedDuration = text
         .parse()
         .map_err(|_| format!("{text:?} is not a duration such as 30s or 1h30m"))?;

@@ -1,4 +1,4 @@
-//! `kctl cluster …`.
+//! The arguments and help texts of `kctl cluster …`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::auth::{CaCommand, JoinTokenCommand};
-use super::change::{ReasonArgs, duration};
+use super::change::{ReasonArgs, parse_duration};
 use super::init::MemberInitArgs;
 
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub enum ClusterCommand {
         #[command(flatten)]
         reason: ReasonArgs,
         /// Stop waiting after this time.
-        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "5m")]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
         timeout: Duration,
     },
     /// Remove a member permanently. Its id cannot be used again.
@@ -96,7 +96,7 @@ pub struct MemberArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop waiting after this time; the change continues.
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2m")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! `kctl conf …`.
+//! The arguments and help texts of `kctl conf …`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `kctl config …`, `kctl diff` and `kctl apply`.
+//! The arguments and help texts of `kctl config …`, `kctl diff` and `kctl apply`.
 
 use std::path::PathBuf;
 
@@ -98,7 +98,7 @@ pub struct ConfigSetArgs {
     /// Values to change, such as `minute=5` or `redis.host=cache`; others keep their value.
     ///
     /// Values are JSON or text. `minute=null` restores the default.
-    #[arg(value_name = "FIELD=VALUE", value_parser = field)]
+    #[arg(value_name = "FIELD=VALUE", value_parser = parse_field)]
     pub values: Vec<(String, String)>,
     /// Turn the configuration on or off.
     #[arg(long, value_name = "BOOL")]
@@ -153,7 +153,7 @@ pub struct FilesArgs {
 
 impl FilesArgs {
     /// These files for a group, with no other option.
-    pub fn only(files: &[PathBuf], group: Option<&str>) -> Self {
+    pub fn with_defaults(files: &[PathBuf], group: Option<&str>) -> Self {
         let group = ConfigGroupArgs {
             group: group.unwrap_or_default().to_owned(),
         };
@@ -224,7 +224,7 @@ pub struct ConfigUndoArgs {
 }
 
 /// `redis.host=cache`.
-fn field(text: &str) -> Result<(String, String), String> {
+fn parse_field(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((path, value)) if !path.is_empty() => Ok((path.to_owned(), value.to_owned())),
         _ => Err("write it as FIELD=VALUE".to_owned()),

@@ -1,4 +1,4 @@
-//! `kctl dashboard`.
+//! The arguments and help texts of `kctl dashboard`.
 
 use clap::Args;
 

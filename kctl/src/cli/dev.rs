@@ -1,4 +1,4 @@
-//! `kctl dev …`.
+//! The arguments and help texts of `kctl dev …`.
 
 use std::path::PathBuf;
 

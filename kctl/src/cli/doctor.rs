@@ -1,4 +1,4 @@
-//! `kctl doctor`.
+//! The arguments and help texts of `kctl doctor`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `kctl plugin export`.
+//! The arguments and help texts of `kctl plugin export`.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,6 @@
-//! `kctl group …`.
+//! The arguments and help texts of `kctl group …`.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-
 use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
@@ -37,7 +36,7 @@ pub enum ConfigDrift {
     Heal,
 }
 
-fn secret_fields(text: &str) -> Result<SecretFields, String> {
+fn parse_secret_fields(text: &str) -> Result<SecretFields, String> {
     let (plugin, paths) = text.split_once('=').ok_or("expected PLUGIN=FIELD,FIELD")?;
     let paths = paths
         .split(',')
@@ -52,7 +51,7 @@ fn secret_fields(text: &str) -> Result<SecretFields, String> {
 }
 
 /// Reads a key from a file, or the text as a key.
-fn public_key(text: &str) -> Result<String, String> {
+fn read_public_key(text: &str) -> Result<String, String> {
     let read = std::fs::read_to_string(text).unwrap_or_else(|_| text.to_owned());
     signature::public_key(&read).map_err(|fault| fault.message)
 }
@@ -102,13 +101,13 @@ pub struct SetGroupArgs {
     ///
     /// Example: `my-auth=config.token,config.targets.*.key`. The fields replace the former ones of this plugin; `my-auth=`
     /// removes them. Fields that the plugin's schema marks as encrypted or as references to a vault are secret anyway.
-    #[arg(long = "secret-fields", value_name = "PLUGIN=FIELDS", group = "what", value_parser = secret_fields)]
+    #[arg(long = "secret-fields", value_name = "PLUGIN=FIELDS", group = "what", value_parser = parse_secret_fields)]
     pub secret_fields: Vec<SecretFields>,
     /// Accept only plugins that this key signed: a file from `kctl plugin keygen` or minisign, or the public key itself;
     /// repeatable.
     ///
     /// The keys replace all existing ones. Agents check the signatures too, before a plugin's files get onto the node.
-    #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = public_key, value_hint = clap::ValueHint::FilePath)]
+    #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = read_public_key, value_hint = clap::ValueHint::FilePath)]
     pub signed_by: Vec<String>,
     /// Accept plugins without a signature again.
     #[arg(long, group = "what")]

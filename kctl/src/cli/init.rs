@@ -1,4 +1,4 @@
-//! `kctl cluster init` and `kctl node init`.
+//! The arguments and help texts of `kctl cluster init` and `kctl node init`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, value_parser};
 use kctl_net::tls::JOIN_TOKEN;
 
-use super::change::duration;
+use super::change::parse_duration;
 
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("cluster").args(["address", "join_token"]).required(true).multiple(true))]
@@ -64,6 +64,6 @@ pub struct InitArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Stop waiting for the cluster after this time; a daemon that was started keeps trying.
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2m")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub timeout: Duration,
 }

@@ -1,4 +1,4 @@
-//! `kctl plugin lint --installed`, and what `export --installed` shares with it.
+//! The arguments and help texts of `kctl plugin lint --installed`, and what `export --installed` shares with it.
 
 use clap::{Arg, Args};
 

@@ -1,4 +1,4 @@
-//! `kctl node …`.
+//! The arguments and help texts of `kctl node …`.
 
 use clap::{Args, Subcommand};
 
@@ -84,7 +84,7 @@ pub struct DecommissionArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop waiting after this time; the change continues.
-    #[arg(long, value_name = "DURATION", value_parser = change::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = change::parse_duration)]
     pub timeout: Option<std::time::Duration>,
     /// Do not ask for confirmation.
     #[arg(short, long)]

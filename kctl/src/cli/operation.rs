@@ -1,10 +1,10 @@
-//! `kctl operation …`.
+//! The arguments and help texts of `kctl operation …`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::change::{ImmediateArgs, ProgressStyle, duration};
+use super::change::{ImmediateArgs, ProgressStyle, parse_duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -29,7 +29,7 @@ pub enum OperationCommand {
         #[arg(short, long)]
         watch: bool,
         /// Stop watching after this time.
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         timeout: Option<Duration>,
     },
     /// List the events of an operation, with Kong's own error messages.
@@ -93,7 +93,7 @@ pub struct FollowArgs {
     #[arg(long)]
     pub detach: bool,
     /// Stop watching after this time; the operation continues.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
     /// Format of the progress on standard error.
     #[arg(

@@ -1,4 +1,4 @@
-//! `kctl plugin …`.
+//! The arguments and help texts of `kctl plugin …`.
 
 use std::path::PathBuf;
 
@@ -212,7 +212,7 @@ pub struct SourceArgs {
     /// Setting of kong.conf that the plugin needs for nginx; repeatable.
     ///
     /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's handler.lua.
-    #[arg(long, value_name = "KEY=VALUE", value_parser = nginx)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_nginx_setting)]
     pub nginx: Vec<NginxSetting>,
     #[command(flatten)]
     pub rocks: RocksArgs,
@@ -375,6 +375,6 @@ pub struct EnableArgs {
 }
 
 /// `nginx_http_lua_shared_dict=my_cache 10m`.
-fn nginx(text: &str) -> Result<NginxSetting, String> {
+fn parse_nginx_setting(text: &str) -> Result<NginxSetting, String> {
     NginxSetting::parse(text).map_err(|e| e.to_string())
 }

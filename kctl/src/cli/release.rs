@@ -1,4 +1,4 @@
-//! `kctl plugin promote | pull | diff`.
+//! The arguments and help texts of `kctl plugin promote | pull | diff`.
 
 use std::path::PathBuf;
 

@@ -25,7 +25,7 @@ pub struct RocksArgs {
     #[arg(long, value_name = "FILE", help_heading = "Rocks")]
     pub lock: Option<PathBuf>,
     /// Dependency that the nodes have already; kctl neither checks nor packs it. Repeatable.
-    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = provided_name, help_heading = "Rocks")]
+    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = parse_provided_name, help_heading = "Rocks")]
     pub provided: Vec<String>,
 }
 
@@ -40,7 +40,7 @@ pub struct SearchArgs {
 #[derive(Clone, Debug, Args)]
 pub struct VersionsArgs {
     /// The rock: `NAME` or `USER/NAME`.
-    #[arg(value_parser = rock_name)]
+    #[arg(value_parser = parse_rock_name)]
     pub name: String,
     #[command(flatten)]
     pub servers: ServerArgs,
@@ -80,17 +80,17 @@ pub struct OutdatedArgs {
     pub servers: ServerArgs,
 }
 
-fn rock_name(text: &str) -> Result<String, String> {
-    match kctl_rocks::is_full_name(text) {
-        true => Ok(text.to_lowercase()),
-        false => Err(
-            "the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/"
-                .into(),
-        ),
+fn parse_rock_name(text: &str) -> Result<String, String> {
+    if kctl_rocks::is_full_name(text) {
+        return Ok(text.to_lowercase());
     }
+    Err(
+        "the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/"
+            .into(),
+    )
 }
 
 /// A node has one rock of each name, even across namespaces.
-fn provided_name(text: &str) -> Result<String, String> {
-    rock_name(text).map(|name| kctl_rocks::split_name(&name).1.to_owned())
+fn parse_provided_name(text: &str) -> Result<String, String> {
+    parse_rock_name(text).map(|name| kctl_rocks::split_name(&name).1.to_owned())
 }

@@ -1,4 +1,4 @@
-//! `kctl plugin history | undo | pin | unpin`.
+//! The arguments and help texts of `kctl plugin history | undo | pin | unpin`.
 
 use clap::Args;
 

@@ -176,7 +176,7 @@ fn plugins_key(grammar: Grammar) -> &'static str {
     }
 }
 
-/// Reads the file. Fails if Kong takes no settings from it. `subcommand` is the subcommand, for the hint.
+/// Reads the file. Fails if Kong takes no settings from it. `subcommand` is for the hint.
 fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> Outcome<ConfFile> {
     let file = ConfFile::read(&args.conf, grammar).map_err(|e| conf_error(e, &args.conf))?;
     let Some(other_format) = file.is_other() else {

@@ -4,7 +4,7 @@
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use crate::cli::{GroupArgs, GroupCommand, word};
+use crate::cli::{GroupArgs, GroupCommand, value_name};
 use crate::client::GroupApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
@@ -31,7 +31,7 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
                 expected_nodes: args.expect_nodes,
                 shares_database: read_flag_pair(args.shared_database, args.no_shared_database),
                 own_config: read_flag_pair(args.own_config, args.no_own_config),
-                config_drift: word(args.config_drift),
+                config_drift: value_name(args.config_drift),
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
                 no_signers: args.no_signed_by,

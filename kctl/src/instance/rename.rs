@@ -56,7 +56,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
         .or_else(|_| renamer.apply(Edits::new()))?;
 
     for (placed, _) in &mut loaded.origins {
-        if let Some(file) = files.iter().describe_position(|(path, _)| path == placed) {
+        if let Some(file) = files.iter().position(|(path, _)| path == placed) {
             placed.clone_from(&renamed[file].0);
         }
     }

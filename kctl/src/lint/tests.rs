@@ -16,8 +16,8 @@ use super::rules::{self, Severity};
 use super::target::KongTarget;
 
 const SCHEMA: &str =
-/// Its priority differs from those of all bundled plugins.
     "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
+/// Its priority differs from those of all bundled plugins.
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
 const NONE: [&str; 0] = [];
 

@@ -42,7 +42,7 @@ impl Request {
                 && args.value_source(id) == Some(ValueSource::CommandLine)
         };
         let usage_error = |message: String, hint: &str| {
-            Err(CliError::usage_error(Code::TARGET_REQUIRED, message, hint))
+            Err(CliError::usage(Code::TARGET_REQUIRED, message, hint))
         };
 
         let conf = cli.global.conf.clone();

@@ -9,7 +9,7 @@ use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use kctl_shared::spec::StepWord;
 
-use super::{count_verified_nodes, render_traffic_table};
+use super::{count_verified_nodes, describe_wait, render_traffic_table};
 
 /// Widest bar on a terminal.
 const BAR_WIDTH: u64 = 18;

@@ -1,6 +1,6 @@
 //! Turns the progress of an operation into plain lines, for output that is not a terminal.
 //!
-//! Each step gets a line when it ends. [`super::describe_waits`] decides which reasons to wait get one.
+//! Each step gets a line when it ends. [`super::waits`] decides which reasons to wait get one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

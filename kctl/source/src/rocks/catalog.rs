@@ -53,7 +53,7 @@ pub struct PublishedRock {
 impl Rock {
     /// # Errors
     /// `ROCKSPEC_INVALID`.
-    pub fn parse_requirements(&self) -> Result<Vec<Requirement>, Fault> {
+    pub fn requirements(&self) -> Result<Vec<Requirement>, Fault> {
         parse_requirements(&self.entry.file, &self.info.dependencies)
     }
 

@@ -15,7 +15,7 @@ pub struct Index {
     pub manifest: Option<Manifest>,
     /// The manifest for all versions of Lua, once it was needed.
     unfiltered: Option<Manifest>,
-    /// If set, the server may have more rocks than `fetch_manifest` lists.
+    /// If set, the server may have more rocks than `manifest` lists.
     pub failure: Option<Failure>,
     is_reported: bool,
 }

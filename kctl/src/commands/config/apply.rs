@@ -82,7 +82,7 @@ pub async fn install_and_apply(
     }
     let files = Files::read(
         ctx,
-        &FilesArgs::only(&args.config, args.target.group.as_deref()),
+        &FilesArgs::with_defaults(&args.config, args.target.group.as_deref()),
     )?;
     check_before_install(ctx, &files).await?;
 

@@ -51,7 +51,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let (mut facts, mut findings) = examine(&location).await;
     let initial_codes: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
     let mut not_fixed = None;
-    // Problems that showed only during a repair, which worked around them.
+    // The errors of plugins that a repair added to the list, and then left out again.
     let mut codes_from_repairs = Vec::new();
 
     if args.fix {

@@ -15,7 +15,7 @@ use kctl_shared::proto::v1::{
 use kctl_shared::time::millis;
 
 use super::summary::{describe_stopped_removal, indent_note};
-use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, word};
+use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
@@ -75,19 +75,19 @@ pub async fn build_policy(
         accept: args
             .accept
             .iter()
-            .map(|effect| word(Some(*effect)))
+            .map(|effect| value_name(Some(*effect)))
             .collect(),
         probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
         max_parallel: args.max_parallel.clone().unwrap_or_default(),
         max_failures: args.max_failures,
-        preflight: word(args.preflight),
+        preflight: value_name(args.preflight),
         node_deadline_ms: args.node_deadline.map_or(0, millis),
         bake_ms: args.bake.map_or(0, millis),
         progress_deadline_ms: args.progress_deadline.map_or(0, millis),
         pause_after: args.pause_after.clone(),
-        on_failure: word(args.on_failure),
+        on_failure: value_name(args.on_failure),
     })
 }
 

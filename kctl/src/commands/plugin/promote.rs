@@ -17,7 +17,7 @@ use super::install::options::parse_method;
 use super::install::{InstallOptions, follow, start, upload};
 use super::release::{self, ensure_settled};
 use super::{catalogue, sign};
-use crate::cli::{PromoteArgs, word};
+use crate::cli::{PromoteArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
@@ -120,7 +120,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
         },
         allow_downgrade: args.allow_downgrade,
         force_config: args.force_config,
-        method: word(method),
+        method: value_name(method),
         place,
         make: args.method.make,
         adopt: args.replace,

@@ -13,7 +13,7 @@ use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, R
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target};
 use super::summary::{self, describe_duration};
-use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, word};
+use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, value_name};
 use crate::client::PluginApi;
 use crate::command_context::CommandContext;
 use crate::commands::operation;
@@ -52,7 +52,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         policy: Some(policy.clone()),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
-        step: word(Some(step)),
+        step: value_name(Some(step)),
         configs_gone: args.configs_gone,
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();

@@ -55,7 +55,7 @@ fn count_loaded_nodes(view: &OperationView) -> (usize, usize) {
         .map(|entry| &entry.node)
         .filter(|node| all.contains(node))
         .collect();
-    // These nodes are no longer listed in their step, but only counted.
+    // An operation that ended long ago only counts the nodes on which nothing went wrong.
     let forgotten: usize = view
         .steps_of(StepKind::Enable)
         .filter(|step| step.phase == StepPhase::Done)

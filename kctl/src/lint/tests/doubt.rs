@@ -3,7 +3,7 @@
 //! The linter only imitates `ngx`, `kong` and most libraries. If a plugin fails after using such an
 //! imitation, the linter may be at fault, so the finding is the warning `LOAD_UNCERTAIN`.
 
-use super::{HANDLER, NONE, SCHEMA, Severity, handler, lint, schema};
+use super::{HANDLER, NONE, SCHEMA, Severity, handler_errors, lint, lint_codes, schema_errors};
 
 /// The warnings and errors of a handler with a valid schema and `more` files.
 fn warnings(kong: &str, handler: &str, more: &[(&str, &str)]) -> Vec<String> {

@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
-use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, word};
+use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::plugin::change::{build_install_request, build_policy, parse_target};
 use crate::fail::{CliError, Outcome};
@@ -52,7 +52,7 @@ impl InstallOptions {
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,
-            method: word(method),
+            method: value_name(method),
             place,
             make: args.method.make,
             allow_shadow: args.source.allow_shadow,
@@ -117,7 +117,7 @@ pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String
         _ => None,
     };
     let method = args.method.or(implied);
-    let name = word(method);
+    let name = value_name(method);
     if implied.is_some() && method != implied {
         return Err(CliError::usage(
             Code::METHOD_INVALID,

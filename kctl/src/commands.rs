@@ -34,7 +34,6 @@ use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::local;
 use crate::output::Printer;
-use config::{apply, diff};
 
 /// The exit status for an invalid command line, as in `sysexits.h`.
 const EX_USAGE: u8 = 64;
@@ -106,8 +105,8 @@ async fn dispatch(cli: Cli, local_client: Option<Client>) -> Outcome {
         Command::Manual { dir, .. } => manual::write_man_pages(&dir),
         Command::Conf(command) => conf::run(&printer, &command),
         Command::Config(command) => config::run(&ctx()?, command).await,
-        Command::Diff(args) => diff::run(&ctx()?, args).await,
-        Command::Apply(args) => apply::run(&ctx()?, args).await,
+        Command::Diff(args) => config::diff::run(&ctx()?, args).await,
+        Command::Apply(args) => config::apply::run(&ctx()?, args).await,
         Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,
         Command::Dev(args) => dev::run(args).await,
         Command::Doctor(args) if args.local => doctor::local::run(&printer, &args).await,

@@ -70,19 +70,19 @@ impl Printer {
     }
 
     /// Renders a table, without its header row under `--no-headers`.
-    pub fn table(&self, table: &Table) -> String {
+    pub fn render_table(&self, table: &Table) -> String {
         let first_row = if self.headers { 0 } else { 1 };
         render_table(table.get(first_row..).unwrap_or_default())
     }
 
     /// Prints one value: `text` in a table format, `name` with `-o name`, else the serialized value.
-    pub fn one<T: Serialize>(
+    pub fn print_value<T: Serialize>(
         &self,
         value: &T,
         name: &str,
         text: impl FnOnce() -> String,
     ) -> Outcome {
-        self.text(&match self.format {
+        self.print_text(&match self.format {
             Format::Table | Format::Wide => text(),
             Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
             Format::Jsonl => to_json(value) + "\n",
@@ -92,21 +92,23 @@ impl Printer {
     }
 
     /// Prints text whatever the format.
-    pub fn text(&self, text: &str) -> Outcome {
+    pub fn print_text(&self, text: &str) -> Outcome {
         write(text.as_bytes())
     }
 
     /// Prints several values: as a table, by name, or serialized. `table` gets `true` for `-o wide`.
-    pub fn many<T: Serialize>(
+    pub fn print_list<T: Serialize>(
         &self,
         values: &[T],
         name: impl Fn(&T) -> String,
         table: impl FnOnce(bool) -> Table,
     ) -> Outcome {
         match self.format {
-            Format::Jsonl => self.text(&prefix_lines("", values.iter().map(to_json))),
-            Format::Name => self.text(&prefix_lines("", values.iter().map(name))),
-            format => self.one(&values, "", || self.table(&table(format == Format::Wide))),
+            Format::Jsonl => self.print_text(&prefix_lines("", values.iter().map(to_json))),
+            Format::Name => self.print_text(&prefix_lines("", values.iter().map(name))),
+            format => self.print_value(&values, "", || {
+                self.render_table(&table(format == Format::Wide))
+            }),
         }
     }
 }

@@ -15,7 +15,6 @@ use indicatif::MultiProgress;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::operation::{NodeResult, Phase};
-use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 
 use crate::cli::ProgressStyle;
@@ -72,7 +71,7 @@ pub async fn follow_all(
         .map(|(label, _)| label.len())
         .max()
         .unwrap_or(0);
-    let label = |label: &str| {
+    let pad_label = |label: &str| {
         if width == 0 {
             String::new()
         } else {
@@ -83,7 +82,7 @@ pub async fn follow_all(
         watch(
             client,
             id,
-            label(plugin),
+            pad_label(plugin),
             ProgressMode::new(style, &bars, timeout),
             until,
         )

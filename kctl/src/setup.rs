@@ -74,7 +74,7 @@ pub fn print_report(
         warnings: &plan.warnings,
     };
 
-    printer.one(&report, name, || {
+    printer.print_value(&report, name, || {
         let warnings = prefix_lines("▲ ", &plan.warnings);
         match result_text {
             Some(result_text) => warnings + &result_text,

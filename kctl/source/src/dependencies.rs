@@ -69,6 +69,22 @@ struct SolverInput {
     parse_error: Option<Fault>,
 }
 
+impl SolverInput {
+    /// Records the release of a plugin, which also satisfies a dependency on its own rock.
+    fn add_package(&mut self, source: &Source, package: Package, label: &str) {
+        self.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
+        let provider = Provider {
+            label: label.to_owned(),
+            version: None,
+        };
+        self.own_rocks.push((rock::name(&package.plugin), provider));
+
+        let instance = source.options.choice.instance.clone();
+        let name = instance.unwrap_or(package.plugin.to_string());
+        self.releases.insert(name, package.version);
+    }
+}
+
 impl FetchedSources {
     /// Adds to each of `plugins` the rocks that it needs.
     pub async fn add_dependencies(
@@ -194,20 +210,9 @@ impl FetchedSources {
         let mut dependencies = Vec::new();
         input.has_modules |= needs_build || !plugin.dependencies.is_empty();
         if let Some(loaded) = loaded {
-            let package = loaded.package;
-            input.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
-            label = format!("{} {}", package.plugin, package.version);
+            label = format!("{} {}", loaded.package.plugin, loaded.package.version);
             dependencies = loaded.dependencies;
-            let provider = Provider {
-                label: label.clone(),
-                version: None,
-            };
-            input
-                .own_rocks
-                .push((rock::name(&package.plugin), provider));
-            let instance = plugin.options.choice.instance.clone();
-            let name = instance.unwrap_or(package.plugin.to_string());
-            input.releases.insert(name, package.version);
+            input.add_package(plugin, loaded.package, &label);
         }
 
         // A directory may have the rockspecs of other plugins too, so there only packing knows the right one.
@@ -242,18 +247,23 @@ impl FetchedSources {
                 input.parse_error.get_or_insert(fault);
                 Vec::new()
             });
-        let is_own = |path: &Path| {
-            path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
-        };
-        for library in &self.libraries {
-            if library.owner.as_deref().is_some_and(is_own) {
-                requirements.push(library.requirement.clone());
-            }
-        }
+        requirements.extend(self.list_named_libraries(plugin));
         input.roots.push(Root {
             label,
             requirements,
         });
+    }
+
+    /// The rocks that the command line names after this plugin, or after one of its files.
+    fn list_named_libraries(&self, plugin: &Source) -> Vec<Requirement> {
+        let belongs_to_plugin = |path: &Path| {
+            path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
+        };
+        self.libraries
+            .iter()
+            .filter(|library| library.owner.as_deref().is_some_and(belongs_to_plugin))
+            .map(|library| library.requirement.clone())
+            .collect()
     }
 
     /// kctl resolves the dependencies of a local plugin only with a server that the user named, or with their consent: the nodes

@@ -88,7 +88,7 @@ impl Downloader {
             && let Some(chunk) = response
                 .chunk()
                 .await
-                .map_err(|e| download_error(url, &reason(e)))?
+                .map_err(|e| download_error(url, &describe_error(e)))?
         {
             answer.body.extend_from_slice(&chunk);
             if answer.body.len() as u64 > limit {
@@ -124,7 +124,7 @@ impl Downloader {
             let response = request
                 .send()
                 .await
-                .map_err(|e| to_failure(download_error(first_url, &reason(e))))?;
+                .map_err(|e| to_failure(download_error(first_url, &describe_error(e))))?;
 
             if !response.status().is_redirection() {
                 return Ok(response);
@@ -191,8 +191,8 @@ fn build_client(url: &Url) -> Result<HttpClient, Fault> {
         }),
         // Plain HTTP also works on a machine without a certificate store.
         Err(tls_error) => Ok(HttpClient {
-            client: build(http::direct()).map_err(|e| download_error(url, &reason(e)))?,
-            https_error: Some(reason(tls_error)),
+            client: build(http::direct()).map_err(|e| download_error(url, &describe_error(e)))?,
+            https_error: Some(describe_error(tls_error)),
         }),
     }
 }
@@ -244,7 +244,7 @@ pub fn too_large_error(file: &str, limit: u64) -> Fault {
     .hint("pass a .rock, .tar.gz or .zip of one plugin")
 }
 
-fn reason(error: reqwest::Error) -> String {
+fn describe_error(error: reqwest::Error) -> String {
     http::reason(&error.without_url())
 }
 

@@ -64,7 +64,7 @@ pub async fn run(
         since_ms,
     };
     let records = client.unary(ClusterApi::audit, request).await?.records;
-    printer.many(
+    printer.print_list(
         &records,
         |record| format!("record/{}", record.seq),
         |wide| table(&records, wide),
@@ -121,7 +121,7 @@ fn verify_and_print(
         last,
         head,
     };
-    printer.one(&output, &format!("record/{last}"), || {
+    printer.print_value(&output, &format!("record/{last}"), || {
         let records = plural::count(output.records, "record");
         format!(
             "✔ {records} verified, {first} to {last}\n  head {}\n",

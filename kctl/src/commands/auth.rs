@@ -28,7 +28,7 @@ pub async fn run(
             let ctx = ctx()?;
             let caller = who_am_i(&ctx.client).await?;
             ctx.printer
-                .one(&caller, &caller.name, || format!("{}\n", describe(&caller)))
+                .print_value(&caller, &caller.name, || format!("{}\n", describe(&caller)))
         }
         AuthCommand::Token(command) => token::run(&ctx()?, command).await,
     }

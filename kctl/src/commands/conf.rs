@@ -76,7 +76,7 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     };
     warn(&output.warnings);
     let names = output.plugins.join("\n");
-    printer.one(&output, &names, || prefix_lines("", &output.plugins))
+    printer.print_value(&output, &names, || prefix_lines("", &output.plugins))
 }
 
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
@@ -127,7 +127,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     };
 
     warn(&output.warnings);
-    printer.one(&output, &output.conf, || {
+    printer.print_value(&output, &output.conf, || {
         let what = match (output.changed, output.written) {
             (false, _) => "needs no change",
             (true, true) => {

@@ -85,7 +85,7 @@ fn list(printer: &Printer) -> Outcome {
         &["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"],
         file.contexts.iter().map(row),
     );
-    printer.many(
+    printer.print_list(
         &rows,
         |row| format!("context/{}", row["name"].as_str().unwrap_or_default()),
         |_| table,

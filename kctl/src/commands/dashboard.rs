@@ -33,7 +33,7 @@ pub async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
         "✔ serving the dashboard with your credentials until Ctrl-C; this link logs in one browser:"
     );
     ctx.printer
-        .one(&json!({ "url": link }), &link, || format!("{link}\n"))?;
+        .print_value(&json!({ "url": link }), &link, || format!("{link}\n"))?;
     if !args.no_open {
         tokio::spawn(browser::open(link, address.port()));
     }

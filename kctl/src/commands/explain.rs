@@ -12,14 +12,14 @@ const MAX_ECHOED_CHARS: usize = 80;
 pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     let Some(code) = code else {
         let entries: Vec<&Entry> = codes::all().collect();
-        return printer.many(
+        return printer.print_list(
             &entries,
             |entry| entry.code.to_string(),
             |wide| table(&entries, wide),
         );
     };
     let entry = codes::find(code).ok_or_else(|| unknown_code_error(code))?;
-    printer.one(&entry, entry.code.as_str(), || {
+    printer.print_value(&entry, entry.code.as_str(), || {
         format!(
             "{}\n\n{}\n\nwhy    {}\nto do  {}\n",
             entry.code, entry.means, entry.why, entry.todo

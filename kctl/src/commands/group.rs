@@ -54,7 +54,7 @@ async fn list(ctx: &CommandContext) -> Outcome {
         .client
         .unary(GroupApi::list, ListGroupsRequest::default())
         .await?;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &response.groups,
         |group| format!("group/{}", group.name),
         |_| table(&response.groups),
@@ -63,13 +63,16 @@ async fn list(ctx: &CommandContext) -> Outcome {
 
 async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
     let view = ctx.client.unary(GroupApi::set, request.clone()).await?;
-    ctx.printer.one(&view, &format!("group/{}", view.name), || {
-        let mut out = ctx.printer.table(&table(std::slice::from_ref(&view)));
-        if request.dry_run {
-            out.push_str("nothing was changed (--dry-run)\n");
-        }
-        out
-    })
+    ctx.printer
+        .print_value(&view, &format!("group/{}", view.name), || {
+            let mut out = ctx
+                .printer
+                .render_table(&table(std::slice::from_ref(&view)));
+            if request.dry_run {
+                out.push_str("nothing was changed (--dry-run)\n");
+            }
+            out
+        })
 }
 
 fn table(groups: &[GroupView]) -> Table {

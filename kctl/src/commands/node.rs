@@ -53,7 +53,7 @@ fn print_result(
     result: &str,
 ) -> Outcome {
     let prefix = if dry_run { "would be: " } else { "" };
-    ctx.printer.one(response, "nodes", || {
+    ctx.printer.print_value(response, "nodes", || {
         response
             .nodes
             .iter()

@@ -98,7 +98,7 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
         },
     )
     .await?;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &operations,
         |operation| operation.id.clone(),
         |wide| table(&operations, wide),

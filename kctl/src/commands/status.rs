@@ -46,7 +46,7 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
     if ctx.client.is_local {
         view.cluster = None;
     }
-    ctx.printer.one(&view, "status", || {
+    ctx.printer.print_value(&view, "status", || {
         ctx.client.advice(text::describe(&ctx.printer, &view))
     })
 }

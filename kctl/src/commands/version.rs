@@ -37,7 +37,7 @@ pub async fn run(global: &Global, printer: &Printer) -> Outcome {
         client: env!("CARGO_PKG_VERSION"),
         server,
     };
-    printer.one(&versions, versions.client, || {
+    printer.print_value(&versions, versions.client, || {
         format!(
             "kctl {}\ncontrol plane {}\n",
             versions.client,

@@ -102,19 +102,17 @@ pub(super) fn build_job<'a>(
 ) -> (PluginJob, Vec<&'a [u8]>) {
     let package = &loaded.package;
     // This includes the modules beside the plugin, under the paths at which Lua would find them.
-    let (files, contents) = package
-        .placed()
-        .map(|(key, bytes)| {
-            (
-                FileHeader {
-                    chunk: user_path(loaded, &key),
-                    key,
-                    size: bytes.len(),
-                },
-                bytes,
-            )
-        })
-        .unzip();
+    let mut files = Vec::new();
+    let mut contents = Vec::new();
+    for (key, bytes) in package.placed() {
+        files.push(FileHeader {
+            chunk: user_path(loaded, &key),
+            key,
+            size: bytes.len(),
+        });
+        contents.push(bytes);
+    }
+
     let job = PluginJob {
         plugin: package.plugin.to_string(),
         kong: kong.into(),

@@ -457,7 +457,7 @@ fn plugins_cannot_reach_the_machine() {
 fn schema_with_config(fields: &str) -> String {
     format!(
         "local typedefs = require 'kong.db.schema.typedefs' return {{ name = 'p', fields = {{ {{ consumer = typedefs.no_consumer }}, \
-                 {{ protocols = typedefs.protocols_http }}, {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
+         {{ protocols = typedefs.protocols_http }}, {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
     )
 }
 

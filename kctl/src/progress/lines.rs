@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{Phase, StepPhase};
+use kctl_shared::operation_log::title;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
-use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table, title};
+use super::{WaitThrottle, count_verified_nodes, describe_wait, render_traffic_table};
 
 #[derive(Debug)]
 pub(super) struct Lines {

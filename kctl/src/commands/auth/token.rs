@@ -27,7 +27,7 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
             };
             let new_token = create(&ctx.client, request).await?;
             ctx.printer
-                .one(&new_token, &format!("token/{}", new_token.id), || {
+                .print_value(&new_token, &format!("token/{}", new_token.id), || {
                     format!("{}\n", new_token.token)
                 })
         }
@@ -37,7 +37,7 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 .unary(AuthApi::list_tokens, ListTokensRequest {})
                 .await?
                 .tokens;
-            ctx.printer.many(
+            ctx.printer.print_list(
                 &tokens,
                 |token| format!("token/{}", token.id),
                 |_| table(&tokens),
@@ -49,9 +49,10 @@ pub async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 reason: reason.text,
             };
             let token = ctx.client.unary(AuthApi::revoke_token, request).await?;
-            ctx.printer.one(&token, &format!("token/{}", token.id), || {
-                format!("✔ revoked {}\n", token.id)
-            })
+            ctx.printer
+                .print_value(&token, &format!("token/{}", token.id), || {
+                    format!("✔ revoked {}\n", token.id)
+                })
         }
     }
 }
@@ -107,7 +108,7 @@ pub async fn create_join_token(
     };
     let new_token = create(&ctx.client, request).await?;
     ctx.printer
-        .one(&new_token, &format!("token/{}", new_token.id), || {
+        .print_value(&new_token, &format!("token/{}", new_token.id), || {
             join_command(role, &args.group, &new_token.token) + "\n"
         })
 }

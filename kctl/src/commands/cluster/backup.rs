@@ -76,7 +76,7 @@ fn print_backup(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome 
         bytes,
         manifest,
     };
-    printer.one(&output, &format!("backup/{}", path.display()), || {
+    printer.print_value(&output, &format!("backup/{}", path.display()), || {
         let mut out = format!(
             "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  epoch {}, log index {}, {}, {}\n",
             path.display(),
@@ -109,7 +109,7 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
         epoch: args.epoch,
     };
     let result = restore::restore(&args.file, &options)?;
-    printer.one(&result, &format!("member/{}", result.member), || {
+    printer.print_value(&result, &format!("member/{}", result.member), || {
         let mut out = format!(
             "✔ restored member {} of a new cluster to {} (epoch {}; the backup had {})\n",
             result.member,

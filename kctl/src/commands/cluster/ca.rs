@@ -14,7 +14,9 @@ use crate::query::who_am_i;
 
 pub async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
     match command {
-        CaCommand::Show => ctx.printer.text(&who_am_i(&ctx.client).await?.trusted),
+        CaCommand::Show => ctx
+            .printer
+            .print_text(&who_am_i(&ctx.client).await?.trusted),
         CaCommand::Rotate(args) => rotate(ctx, args).await,
     }
 }
@@ -48,7 +50,7 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
         key,
     };
     let authorities = ctx.client.unary(AuthApi::rotate_authority, request).await?;
-    ctx.printer.one(&authorities, "ca", || {
+    ctx.printer.print_value(&authorities, "ca", || {
         if retire {
             "✔ only certificates of the newest authority are accepted\n".into()
         } else {

@@ -51,7 +51,7 @@ pub async fn run(
 
         if response.token.is_empty() && response.plain.is_empty() {
             let output = json!({ "encrypted": true });
-            return ctx.printer.one(&output, "cluster", || {
+            return ctx.printer.print_value(&output, "cluster", || {
                 "✔ all connections are encrypted and need credentials\n".into()
             });
         }

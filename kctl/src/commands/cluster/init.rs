@@ -114,7 +114,7 @@ pub async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Ou
         let client = login::find_admin_client(&member.url, &member.certificates()?).await?;
         let client = client.ok_or_else(|| login::not_logged_in_error(&member.url))?;
         let invitations = Invitations::create(&client).await?;
-        result_text += &invitations.text();
+        result_text += &invitations.render();
         report.invitations = Some(invitations);
     }
     setup::print_report(printer, &plan, report, &name, Some(result_text))

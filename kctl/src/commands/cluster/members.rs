@@ -61,7 +61,7 @@ impl Goal {
 
 pub async fn list(ctx: &CommandContext) -> Outcome {
     let view = ctx.client.cluster().await?;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &view.members,
         |m| format!("member/{}", m.id),
         |_| status::member_table(&view),
@@ -104,9 +104,10 @@ async fn wait_for_change(
 ) -> Outcome {
     let id = change.id;
     let print_result = |text: &str| {
-        ctx.printer.one(change, &format!("member/{id}"), || {
-            format!("✔ member {id}{text}\n")
-        })
+        ctx.printer
+            .print_value(change, &format!("member/{id}"), || {
+                format!("✔ member {id}{text}\n")
+            })
     };
 
     if args.dry_run {
@@ -145,7 +146,7 @@ pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
         .unary(ClusterApi::transfer_leader, request)
         .await?;
     ctx.printer
-        .one(&response, &format!("member/{}", response.leader), || {
+        .print_value(&response, &format!("member/{}", response.leader), || {
             format!(
                 "✔ member {} leads (term {})\n",
                 response.leader, response.term

@@ -9,8 +9,9 @@ use crate::query::get_cluster;
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
     let view = get_cluster(&ctx.client).await?;
-    ctx.printer
-        .one(&view, "cluster", || ctx.printer.table(&member_table(&view)))
+    ctx.printer.print_value(&view, "cluster", || {
+        ctx.printer.render_table(&member_table(&view))
+    })
 }
 
 pub fn member_table(view: &ClusterView) -> Table {

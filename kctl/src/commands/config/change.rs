@@ -74,7 +74,7 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
         return Ok(());
     }
     confirmation::ensure_terminal("changing plugin configurations")?;
-    eprint!("{}", report.text());
+    eprint!("{}", report.render());
     confirmation::require_typed_word("yes", "yes")
 }
 

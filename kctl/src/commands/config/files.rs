@@ -57,13 +57,13 @@ impl Files {
                 .inspect(|value| used_values.borrow_mut().extend([value.clone()]))
         };
         let document = deck::read(&sources, &env).map_err(|problems| {
-            DiffOutput::of_problems(problems.into_iter().map(ProblemOutput::from).collect())
+            DiffOutput::from_problems(problems.into_iter().map(ProblemOutput::from).collect())
         })?;
 
         if args.prune
             && let Some(conflict) = document.prune_conflict
         {
-            return Err(DiffOutput::of_problems(vec![conflict.into()]));
+            return Err(DiffOutput::from_problems(vec![conflict.into()]));
         }
         if let Some(workspace) = document
             .workspace
@@ -74,7 +74,7 @@ impl Files {
                 .first()
                 .map(|source| source.name.to_owned())
                 .unwrap_or_default();
-            return Err(DiffOutput::of_problems(vec![ProblemOutput {
+            return Err(DiffOutput::from_problems(vec![ProblemOutput {
                 code: Code::CONFIG_UNSUPPORTED,
                 message: format!(
                     "the file is for workspace {workspace}, but kctl manages only the default one"
@@ -128,7 +128,7 @@ impl Files {
     }
 
     /// File and line of a field of the configuration at this position of the request.
-    pub fn place(&self, index: u32, field: &str) -> Option<FilePosition> {
+    pub fn find_position(&self, index: u32, field: &str) -> Option<FilePosition> {
         self.entries
             .get(index as usize)
             .map(|located| located.place_of(field))
@@ -138,7 +138,7 @@ impl Files {
 /// Returns the name and content of every file in or below `paths`.
 fn read_all(paths: &[PathBuf]) -> Result<Vec<(String, Vec<u8>)>, Box<DiffOutput>> {
     let read_error =
-        |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
+        |path: &Path, error| DiffOutput::from_read_error(path.display().to_string(), &error);
     let mut contents = Vec::new();
     for root in paths {
         for path in list_files(root).map_err(|error| read_error(root, error))? {

@@ -36,7 +36,7 @@ pub async fn wait_and_print(
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.one(&inline_json(&report), &name, || {
+        return ctx.printer.print_value(&inline_json(&report), &name, || {
             format!("revision {revision}\n")
         });
     }
@@ -52,7 +52,8 @@ pub async fn wait_and_print(
 
     if let Some(harm) = &own_revision.harm {
         if !ctx.printer.is_table() {
-            ctx.printer.one(&inline_json(&report), &name, String::new)?;
+            ctx.printer
+                .print_value(&inline_json(&report), &name, String::new)?;
         }
         eprint!(
             "{}",
@@ -62,7 +63,7 @@ pub async fn wait_and_print(
         return Err(CliError::OperationFailed);
     }
 
-    ctx.printer.one(&inline_json(&report), &name, || {
+    ctx.printer.print_value(&inline_json(&report), &name, || {
         let mark = if newest.refused.is_empty() && !own_revision.worse {
             "✔"
         } else {

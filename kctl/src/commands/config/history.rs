@@ -10,8 +10,8 @@ use crate::output::{Table, build_table, format_time, prefix_lines};
 
 pub async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     let history = fetch_history(ctx, group).await?;
-    ctx.printer.one(&history, "config", || {
-        let mut text = ctx.printer.table(&table(&history.revisions));
+    ctx.printer.print_value(&history, "config", || {
+        let mut text = ctx.printer.render_table(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
             text += &prefix_lines("  ", &history.drift);

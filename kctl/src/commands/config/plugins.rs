@@ -37,7 +37,7 @@ pub struct Install {
 }
 
 impl Install {
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         match self.from.as_str() {
             "" => format!("+ install {} {}\n", self.plugin, self.to),
             from => format!("~ install {} {from} → {}\n", self.plugin, self.to),

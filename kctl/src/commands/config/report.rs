@@ -109,15 +109,15 @@ impl DiffOutput {
         }
     }
 
-    pub fn of_problems(problems: Vec<ProblemOutput>) -> Box<Self> {
+    pub fn from_problems(problems: Vec<ProblemOutput>) -> Box<Self> {
         Box::new(Self {
             problems,
             ..Self::default()
         })
     }
 
-    pub fn unreadable(file: String, error: &std::io::Error) -> Box<Self> {
-        Self::of_problems(vec![ProblemOutput {
+    pub fn from_read_error(file: String, error: &std::io::Error) -> Box<Self> {
+        Self::from_problems(vec![ProblemOutput {
             code: Code::CONFIG_FILE_INVALID,
             message: format!("cannot read the file: {error}"),
             place: FilePosition {
@@ -131,7 +131,7 @@ impl DiffOutput {
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
         ctx.printer
-            .one(&inline_json(self), "config", || self.text())?;
+            .print_value(&inline_json(self), "config", || self.render())?;
         if self.problems.is_empty() {
             Ok(())
         } else {
@@ -139,17 +139,17 @@ impl DiffOutput {
         }
     }
 
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         if !self.problems.is_empty() {
             return self
                 .problems
                 .iter()
-                .map(ProblemOutput::text)
+                .map(ProblemOutput::render)
                 .collect::<String>()
                 + self.outcome;
         }
 
-        let mut text: String = self.installs.iter().map(Install::text).collect();
+        let mut text: String = self.installs.iter().map(Install::render).collect();
         text.extend(self.changes.iter().map(describe_change));
 
         if self.changes.is_empty() && !self.installs.is_empty() {
@@ -189,12 +189,15 @@ impl ProblemOutput {
     /// Adds the file and line. The leader names a configuration only by its index in the request.
     fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
         let mut message = problem.message;
-        if let Some(other) = problem.other.and_then(|index| files?.place(index, "")) {
+        if let Some(other) = problem
+            .other
+            .and_then(|index| files?.find_position(index, ""))
+        {
             message += &format!("; see {}:{}", other.file, other.line);
         }
         let place = problem
             .index
-            .and_then(|index| files?.place(index, &problem.path))
+            .and_then(|index| files?.find_position(index, &problem.path))
             .unwrap_or(FilePosition {
                 file: String::new(),
                 line: 0,
@@ -210,7 +213,7 @@ impl ProblemOutput {
         }
     }
 
-    fn text(&self) -> String {
+    fn render(&self) -> String {
         let FilePosition { file, line, path } = &self.place;
         let place = format_location(file, *line);
         let path = if path.is_empty() {
@@ -251,9 +254,9 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
     if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
         && is_for_scripts
     {
-        let report = DiffOutput::of_problems(vec![fault.clone().into()]);
+        let report = DiffOutput::from_problems(vec![fault.clone().into()]);
         ctx.printer
-            .one(&inline_json(&report), "config", String::new)?;
+            .print_value(&inline_json(&report), "config", String::new)?;
     }
     outcome
 }

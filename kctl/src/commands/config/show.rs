@@ -66,7 +66,7 @@ fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Tab
             view["config"]["id"].as_str().unwrap_or_default()
         )
     };
-    ctx.printer.many(&output, name, |_| table())
+    ctx.printer.print_list(&output, name, |_| table())
 }
 
 fn table(views: &[ConfigView]) -> Table {
@@ -198,9 +198,9 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     if args.effective {
         return ctx
             .printer
-            .text(&ctx.printer.table(&effective_table(&views)));
+            .print_text(&ctx.printer.render_table(&effective_table(&views)));
     }
-    ctx.printer.text(&to_deck_file(&views))
+    ctx.printer.print_text(&to_deck_file(&views))
 }
 
 /// The configurations as a decK file.
@@ -239,9 +239,9 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     views.retain(|view| view.managed || args.all);
     let text = to_deck_file(&views);
     if ctx.printer.is_table() {
-        return ctx.printer.text(&text);
+        return ctx.printer.print_text(&text);
     }
     let file: Value =
         serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    ctx.printer.one(&file, "config", String::new)
+    ctx.printer.print_value(&file, "config", String::new)
 }

@@ -44,7 +44,7 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
         show::render_findings(&merge_across_nodes(&report.findings))
             + &prefix_lines("✔ ", &report.passed)
     };
-    ctx.printer.one(&report, report.status, text)?;
+    ctx.printer.print_value(&report, report.status, text)?;
 
     if args.fix && !report.findings.is_empty() {
         let message =

@@ -103,7 +103,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         not_fixed,
         findings,
     };
-    printer.one(&report, report.status, || render_report(&report))?;
+    printer.print_value(&report, report.status, || render_report(&report))?;
     fail_on_findings(&report.findings)
 }
 

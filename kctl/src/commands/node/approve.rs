@@ -29,7 +29,7 @@ pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
         "is accepted by this cluster"
     };
     ctx.printer
-        .one(&response, "nodes", || match response.nodes.as_slice() {
+        .print_value(&response, "nodes", || match response.nodes.as_slice() {
             [] => "✔ no node waits for approval\n".into(),
             nodes => nodes
                 .iter()

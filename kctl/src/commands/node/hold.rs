@@ -49,7 +49,7 @@ pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     for node in &response.nodes {
         lines.push_str(&wait_for_drain(ctx, node).await?);
     }
-    ctx.printer.one(&response, "nodes", || lines)
+    ctx.printer.print_value(&response, "nodes", || lines)
 }
 
 /// Waits for the agent's report about its drain command, and returns the line to print.

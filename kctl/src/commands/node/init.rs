@@ -95,16 +95,12 @@ pub async fn run(
     let facts = node.gather_facts(file, &kong).await?;
     let mut plan = plan::plan_node(&machine::survey(kong.unit.as_deref())?, &facts);
 
-    let Config {
-        node: id,
-        group,
-        ephemeral,
-        ..
-    } = &node.config;
+    let id = &node.config.node;
+    let group = &node.config.group;
     let report = NodeReport {
         node: id,
         group,
-        ephemeral: *ephemeral,
+        ephemeral: node.config.ephemeral,
         config: AGENT_CONFIG,
         kong: &kong,
     };
@@ -117,22 +113,10 @@ pub async fn run(
     }
 
     execute::run(&plan, &node, args.run.timeout).await?;
-    if let Some(local) = &node.local {
-        let client = ctx()
-            .ok()
-            .map(|ctx| ctx.client)
-            .filter(|client| client.context.token.is_some());
-        let is_adopted = match &client {
-            Some(client) => local
-                .adopt(client, id)
-                .await
-                .map_err(CliError::report)
-                .is_ok(),
-            None => false,
-        };
-        if !is_adopted {
-            plan.warnings.push(takeover::not_adopted_warning(id));
-        }
+    if let Some(local) = &node.local
+        && !try_to_adopt(ctx(), local, id).await
+    {
+        plan.warnings.push(takeover::not_adopted_warning(id));
     }
 
     let next = if kong.is_running {
@@ -148,6 +132,18 @@ pub async fn run(
         &format!("node/{id}"),
         Some(result_text),
     )
+}
+
+/// Returns whether the cluster has adopted the plugins, which needs a user who is logged in. An
+/// error is only printed, because the node itself is set up.
+async fn try_to_adopt(ctx: Outcome<CommandContext>, local: &LocalPlugins, node: &NodeId) -> bool {
+    match ctx {
+        Ok(ctx) if ctx.client.context.token.is_some() => {
+            let outcome = local.adopt(&ctx.client, node).await;
+            outcome.map_err(CliError::report).is_ok()
+        }
+        _ => false,
+    }
 }
 
 fn conflict_error(message: String, config: &Config) -> Fault {

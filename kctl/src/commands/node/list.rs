@@ -11,7 +11,7 @@ use crate::query::all_nodes;
 
 pub async fn run(ctx: &CommandContext) -> Outcome {
     let nodes = all_nodes(ctx).await?;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &nodes,
         |node| format!("node/{}", node.id),
         |_| node_table(sort_naturally(&nodes, |node| &node.id)),

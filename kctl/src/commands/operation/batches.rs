@@ -73,11 +73,11 @@ pub async fn follow(
 pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
     let describe = |view| ctx.client.advice(describe(&ctx.printer, view));
     match views {
-        [view] => ctx.printer.one(view, &view.id, || describe(view)),
+        [view] => ctx.printer.print_value(view, &view.id, || describe(view)),
         _ => {
             let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
             let output = json!({"batch": id, "operations": views});
-            ctx.printer.one(&output, &ids.join("\n"), || {
+            ctx.printer.print_value(&output, &ids.join("\n"), || {
                 views.iter().map(describe).collect::<Vec<_>>().join("\n")
             })
         }

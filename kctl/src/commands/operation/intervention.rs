@@ -73,7 +73,7 @@ fn print_effect(
     args: &InterventionArgs,
     effect: &str,
 ) -> Outcome {
-    ctx.printer.one(view, &view.id, || {
+    ctx.printer.print_value(view, &view.id, || {
         let noun = if names_batch(view, args) {
             "batch"
         } else {

@@ -12,7 +12,7 @@ pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome 
     let mut lines = operation_log::of(&views);
     lines.retain(|line| node.is_none_or(|n| line.node == n));
     ctx.printer
-        .many(&lines, |line| line.what.clone(), |_| table(&lines))
+        .print_list(&lines, |line| line.what.clone(), |_| table(&lines))
 }
 
 fn table(lines: &[Line]) -> Table {

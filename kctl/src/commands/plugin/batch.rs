@@ -62,24 +62,25 @@ pub async fn finish(
     change::warn_of_node_conditions(ctx, &operations).await;
 
     let output = json!({"batch": accepted.batch, "operations": operations});
-    ctx.printer.one(&output, &resource_names(plugins), || {
-        let mut results = Vec::new();
-        for plugin in unchanged_plugins {
-            results.push(describe_success(plugin, None, ""));
-        }
-        for view in &operations {
-            if progress::has_stopped(view) {
-                results.push(summary::describe_stopped_removal(view));
-            } else if view.phase == Phase::Succeeded {
-                let note = notes_by_id.get(&view.id).copied().unwrap_or_default();
-                results.push(describe_success(&view.plugins.join(" "), Some(view), note));
+    ctx.printer
+        .print_value(&output, &resource_names(plugins), || {
+            let mut results = Vec::new();
+            for plugin in unchanged_plugins {
+                results.push(describe_success(plugin, None, ""));
             }
-        }
-        results
-            .into_iter()
-            .map(|text| ctx.client.advice(text))
-            .collect()
-    })?;
+            for view in &operations {
+                if progress::has_stopped(view) {
+                    results.push(summary::describe_stopped_removal(view));
+                } else if view.phase == Phase::Succeeded {
+                    let note = notes_by_id.get(&view.id).copied().unwrap_or_default();
+                    results.push(describe_success(&view.plugins.join(" "), Some(view), note));
+                }
+            }
+            results
+                .into_iter()
+                .map(|text| ctx.client.advice(text))
+                .collect()
+        })?;
     verdict::ensure_all_succeeded(&ctx.client, &operations)
 }
 
@@ -98,7 +99,7 @@ fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
     let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
     ctx.printer
-        .one(&output, &ids.join("\n"), || prefix_lines("", &ids))
+        .print_value(&output, &ids.join("\n"), || prefix_lines("", &ids))
 }
 
 fn print_plan(
@@ -109,21 +110,22 @@ fn print_plan(
 ) -> Outcome {
     let operations: Vec<_> = accepted.operations.iter().map(plan_to_json).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
-    ctx.printer.one(&output, &resource_names(plugins), || {
-        let mut text = String::new();
-        for (plugin, part) in plugins.iter().zip(&accepted.operations) {
-            let Some(view) = &part.operation else {
-                text += &describe_success(plugin, None, "");
-                continue;
-            };
-            if let Some(preview) = &part.preview {
-                text += &preview::plan(preview);
+    ctx.printer
+        .print_value(&output, &resource_names(plugins), || {
+            let mut text = String::new();
+            for (plugin, part) in plugins.iter().zip(&accepted.operations) {
+                let Some(view) = &part.operation else {
+                    text += &describe_success(plugin, None, "");
+                    continue;
+                };
+                if let Some(preview) = &part.preview {
+                    text += &preview::plan(preview);
+                }
+                text += &operation::describe(&ctx.printer, view);
+                text += &summary::indent_note(&part.note);
             }
-            text += &operation::describe(&ctx.printer, view);
-            text += &summary::indent_note(&part.note);
-        }
-        text
-    })
+            text
+        })
 }
 
 /// Serializes a planned operation, with the preview of a removal as one more field.

@@ -60,7 +60,7 @@ pub async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
         rocks: lock.rocks,
     };
     let file = output.file.display().to_string();
-    printer.one(&output, &file, || {
+    printer.print_value(&output, &file, || {
         format!(
             "✔ bundled    {file}   for Kong {}, {:.1} KiB   {}\n  install it: kctl plugin install {file} --all-nodes\n",
             args.kong.unwrap_or_default(),

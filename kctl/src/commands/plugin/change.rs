@@ -138,17 +138,17 @@ pub async fn finish(
     let Some(view) = accepted.operation else {
         return ctx
             .printer
-            .one(&serde_json::json!({"started": false}), name, || text(None));
+            .print_value(&serde_json::json!({"started": false}), name, || text(None));
     };
     if flow.dry_run {
-        return ctx.printer.one(&view, name, || {
+        return ctx.printer.print_value(&view, name, || {
             operation::describe(&ctx.printer, &view) + &indent_note(&accepted.note)
         });
     }
     if flow.detach {
         return ctx
             .printer
-            .one(&view, &view.id, || format!("{}\n", view.id));
+            .print_value(&view, &view.id, || format!("{}\n", view.id));
     }
 
     let view = progress::follow(
@@ -160,7 +160,7 @@ pub async fn finish(
     )
     .await?;
     if progress::has_stopped(&view) {
-        return ctx.printer.one(&view, name, || {
+        return ctx.printer.print_value(&view, name, || {
             ctx.client.advice(describe_stopped_removal(&view))
         });
     }
@@ -168,7 +168,7 @@ pub async fn finish(
         return verdict::ensure_succeeded(&ctx.client, &view);
     }
     warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
-    ctx.printer.one(&view, name, || text(Some(&view)))?;
+    ctx.printer.print_value(&view, name, || text(Some(&view)))?;
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 
@@ -192,10 +192,12 @@ pub async fn follow_rollback(
         || view.phase == Phase::Compensated
         || evidence::rolled_back(&view).is_some();
     if is_restored && view.refused.is_empty() {
-        return ctx.printer.one(&view, name, || describe_success(&view));
+        return ctx
+            .printer
+            .print_value(&view, name, || describe_success(&view));
     }
     if !ctx.printer.is_table() {
-        ctx.printer.one(&view, name, String::new)?;
+        ctx.printer.print_value(&view, name, String::new)?;
     }
     verdict::ensure_succeeded(&ctx.client, &view)
 }

@@ -36,7 +36,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     }
     if plugin.operation.is_empty() {
         let output = serde_json::json!({"started": false});
-        return ctx.printer.one(&output, &resource_name, || {
+        return ctx.printer.print_value(&output, &resource_name, || {
             format!("✔ {name} is not disabled; nothing to do.\n")
         });
     }
@@ -53,12 +53,12 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     if flow.dry_run {
         return ctx
             .printer
-            .one(&view, &resource_name, || describe(&ctx.printer, &view));
+            .print_value(&view, &resource_name, || describe(&ctx.printer, &view));
     }
     if flow.detach {
         return ctx
             .printer
-            .one(&view, &view.id, || format!("{}\n", view.id));
+            .print_value(&view, &view.id, || format!("{}\n", view.id));
     }
 
     let describe_success = |view: &OperationView| {
@@ -96,7 +96,7 @@ async fn install_on_more_nodes(
             };
             return ctx
                 .printer
-                .one(&output, &format!("plugin/{}", plugin.name), line);
+                .print_value(&output, &format!("plugin/{}", plugin.name), line);
         }
         // The target includes the nodes that already have it, so that they keep it.
         target_nodes.extend(nodes);

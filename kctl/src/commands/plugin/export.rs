@@ -244,6 +244,16 @@ async fn test_and_write(
         lock.save()?;
     }
 
+    print_result(printer, args, releases, &environment, tested_with)
+}
+
+fn print_result(
+    printer: &Printer,
+    args: &ExportArgs,
+    releases: &[Release],
+    environment: &BTreeMap<String, String>,
+    tested_with: Option<String>,
+) -> Outcome {
     let plugins = releases
         .iter()
         .map(|release| &release.loaded.package)
@@ -256,13 +266,13 @@ async fn test_and_write(
     let output = ExportOutput {
         directory: &args.to,
         plugins,
-        environment: &environment,
+        environment,
         tested_with,
     };
-    printer.one(&output, &args.to.display().to_string(), || {
+    printer.print_value(&output, &args.to.display().to_string(), || {
         let count = plural::count(releases.len(), "plugin");
         let file = args.to.join(tree::ENVIRONMENT_FILE);
-        let variables = prefix_lines("  ", tree::format_assignments(&environment));
+        let variables = prefix_lines("  ", tree::format_assignments(environment));
         format!(
             "✔ exported   {count}. Start Kong with the variables of {}:\n{variables}",
             file.display()

@@ -18,7 +18,7 @@ pub async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
         .unary(PluginApi::history, request)
         .await?
         .revisions;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &revisions,
         |revision| revision.revision.to_string(),
         |wide| table(&revisions, wide),

@@ -52,7 +52,7 @@ pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
         public_key_file,
         public_key: signature::public_key(&public)?,
     };
-    printer.one(&keys, &keys.public_key, || {
+    printer.print_value(&keys, &keys.public_key, || {
         format!(
             "✔ secret key {}   keep it where you sign; nodes do not need it\n✔ public key {}   {}\n  \
              accept only plugins that it signed: kctl group set --signed-by {}\n",

@@ -57,14 +57,14 @@ pub async fn run(
         .collect();
 
     match printer.format {
-        Format::Sarif => printer.text(&format!("{:#}\n", lint::render_sarif(&reports)))?,
+        Format::Sarif => printer.print_text(&format!("{:#}\n", lint::render_sarif(&reports)))?,
         Format::Table | Format::Wide => {
-            printer.text(&lint::render_text(
+            printer.print_text(&lint::render_text(
                 &reports,
                 args.notes || printer.format == Format::Wide,
             ))?;
         }
-        _ => printer.many(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
+        _ => printer.print_list(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
     }
     if reports.iter().any(|r| r.errors > 0) {
         Err(CliError::LintErrors)

@@ -12,7 +12,7 @@ use crate::query::{all_nodes, all_plugins};
 pub async fn run(ctx: &CommandContext) -> Outcome {
     let plugins = all_plugins(&ctx.client).await?;
     let nodes = nodes_for_table(ctx).await?;
-    ctx.printer.many(
+    ctx.printer.print_list(
         &plugins,
         |plugin| format!("plugin/{}", plugin.name),
         |wide| plugin_table(&plugins, &nodes, wide),

@@ -103,7 +103,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         directory: root,
         files: contents_by_path.into_iter().map(|(path, _)| path).collect(),
     };
-    printer.one(&output, &output.plugin, || {
+    printer.print_value(&output, &output.plugin, || {
         let files = prefix_lines("  ", &output.files);
         let root = output.directory.display();
         format!("✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", output.plugin)

@@ -61,15 +61,16 @@ pub async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     }
 
     if !rows.is_empty() || !ctx.printer.is_table() {
-        ctx.printer.many(
+        ctx.printer.print_list(
             &rows,
             |row| format!("plugin/{}", row.name),
             |_| table(&rows),
         )?;
     } else if up_to_date_count == plugins.len() {
-        ctx.printer.text("✔ no plugin has a newer version\n")?;
+        ctx.printer
+            .print_text("✔ no plugin has a newer version\n")?;
     } else {
-        ctx.printer.text(&format!(
+        ctx.printer.print_text(&format!(
             "{up_to_date_count} of {} checked; none has a newer version\n",
             plural::count(plugins.len(), "plugin")
         ))?;

@@ -47,7 +47,7 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     file::write(&file, &bytes, "--file")?;
 
     let output = describe(&package, file, bytes.len());
-    printer.one(&output, &output.file.display().to_string(), || {
+    printer.print_value(&output, &output.file.display().to_string(), || {
         let details = prefix_lines("  with       ", &output.modules)
             + &prefix_lines("  needs      ", &output.nginx)
             + &prefix_lines("  left out   ", &output.left_out);

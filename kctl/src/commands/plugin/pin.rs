@@ -36,7 +36,7 @@ async fn send(ctx: &CommandContext, request: PinRequest) -> Outcome {
     let verb = if request.dry_run { "would be" } else { "is" };
     let view = ctx.client.unary(PluginApi::pin, request).await?;
     ctx.printer
-        .one(&view, &format!("plugin/{}", view.name), || {
+        .print_value(&view, &format!("plugin/{}", view.name), || {
             if view.pinned.is_empty() {
                 format!("✔ {} {verb} unpinned.\n", view.name)
             } else {

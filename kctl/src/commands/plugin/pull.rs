@@ -48,7 +48,7 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
         install_options,
     };
     ctx.printer
-        .one(&output, &output.file.display().to_string(), || {
+        .print_value(&output, &output.file.display().to_string(), || {
             let PullOutput {
                 plugin,
                 version,

@@ -162,7 +162,7 @@ fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outc
     });
     let pushed: Vec<PushedRock> = pushed.collect();
     if !printer.is_table() {
-        return printer.many(
+        return printer.print_list(
             &pushed,
             |rock| format!("{}@{}", rock.rock, rock.version),
             |_| Vec::new(),
@@ -170,5 +170,5 @@ fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outc
     }
     let line =
         |rock: &PushedRock| format!("✔ pushed     {} to {server}   {}\n", rock.file, rock.sha256);
-    printer.text(&pushed.iter().map(line).collect::<String>())
+    printer.print_text(&pushed.iter().map(line).collect::<String>())
 }

@@ -61,24 +61,34 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         confirm(ctx, &requests, step).await?;
     }
 
-    // Several plugins are removed as one batch.
-    let [request] = &requests[..] else {
-        let batch = RemoveBatchRequest {
-            request_id: id,
-            removals: requests,
-            dry_run: args.flow.dry_run,
-        };
-        let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
-        return batch::finish(
-            ctx,
-            accepted,
-            &args.flow,
-            &args.names,
-            |name, view, note| describe_removal(name, &args.target, view, note),
-        )
-        .await;
+    if let [request] = &requests[..] {
+        return remove_one(ctx, &args, request).await;
+    }
+    let batch = RemoveBatchRequest {
+        request_id: id,
+        removals: requests,
+        dry_run: args.flow.dry_run,
     };
+    remove_batch(ctx, &args, batch).await
+}
 
+async fn remove_batch(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    request: RemoveBatchRequest,
+) -> Outcome {
+    let accepted = ctx.client.unary(PluginApi::remove_batch, request).await?;
+    batch::finish(
+        ctx,
+        accepted,
+        &args.flow,
+        &args.names,
+        |name, view, note| describe_removal(name, &args.target, view, note),
+    )
+    .await
+}
+
+async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
     let accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
 
     if args.flow.dry_run
@@ -136,7 +146,7 @@ fn print_dry_run(
     let mut output = serde_json::to_value(operation).unwrap_or_default();
     output["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer
-        .one(&output, &format!("plugin/{}", preview.plugin), || {
+        .print_value(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
             preview::plan(preview) + &steps.unwrap_or_default()
         })

@@ -41,7 +41,7 @@ pub async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
         eprintln!("no rock has {word:?} in its name{suggestions}");
         return Ok(());
     }
-    printer.many(&matches, |rock| rock.rock.clone(), |_| rock_table(&matches))
+    printer.print_list(&matches, |rock| rock.rock.clone(), |_| rock_table(&matches))
 }
 
 /// Merges the offers, which are single files, into one entry for each version and server.

@@ -58,7 +58,7 @@ pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
         digest: package.digest().to_string(),
         signature: file,
     };
-    printer.one(&output, &output.signature.display().to_string(), || {
+    printer.print_value(&output, &output.signature.display().to_string(), || {
         let SignOutput {
             plugin,
             version,

@@ -1,4 +1,5 @@
-//! Words the result of an operation on a plugin: the last lines that a command prints.
+//! Formats the result of an operation on a plugin: the last lines that a command prints.
+
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::names;

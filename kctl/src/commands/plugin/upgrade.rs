@@ -54,31 +54,22 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         let origin = find_origin(plugin, &mut servers).await?;
         let version = match requirement.version() {
             Some(version) => Some(version.clone()),
-            None => match servers.choose(&Requirement::any(&origin.rock)).await? {
-                Offer { file, .. } if compare_with_installed(&file.version, plugin).is_gt() => {
-                    Some(file.version)
+            None => {
+                let newest = servers.choose(&Requirement::any(&origin.rock)).await?;
+                if compare_with_installed(&newest.file.version, plugin).is_gt() {
+                    Some(newest.file.version)
+                } else {
+                    up_to_date_lines.push(describe_up_to_date(plugin, &newest));
+                    // Its rock stays in the request, because a lock covers it too.
+                    installed_rock_version(plugin)
                 }
-                Offer { file, server } => {
-                    let name = &plugin.name;
-                    let version = &plugin.version;
-                    up_to_date_lines.push(format!(
-                        "✔ {name} {version} is up to date: the newest on {} is {}\n",
-                        server.label, file.version
-                    ));
-                    // Its rock stays in the command, because a lock covers it too.
-                    plugin
-                        .origin
-                        .as_ref()
-                        .and_then(|origin| RockVersion::parse(&origin.version))
-                }
-            },
+            }
         };
         let Some(version) = version else { continue };
+
         let choice = inherit_options(ctx, &args.source, plugin, &version).await?;
-        request.add(
-            Reference::Rock(Requirement::exactly(&origin.rock, version)),
-            Some(choice),
-        );
+        let rock = Requirement::exactly(&origin.rock, version);
+        request.add(Reference::Rock(rock), Some(choice));
         request.add_origin(origin);
     }
 
@@ -89,13 +80,25 @@ pub async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
             .collect();
         return ctx
             .printer
-            .one(&None::<()>, &names.join("\n"), || up_to_date_lines.concat());
+            .print_value(&None::<()>, &names.join("\n"), || up_to_date_lines.concat());
     }
     if !args.target.all_nodes && args.target.nodes.is_empty() {
         args.target.nodes = common_nodes(&plugins)?;
         args.target.all_nodes = args.target.nodes.is_empty();
     }
     apply::install_and_apply(ctx, args, request).await
+}
+
+fn describe_up_to_date(plugin: &PluginView, newest: &Offer) -> String {
+    format!(
+        "✔ {} {} is up to date: the newest on {} is {}\n",
+        plugin.name, plugin.version, newest.server.label, newest.file.version
+    )
+}
+
+/// `None` for a plugin that was not installed from a rocks server.
+fn installed_rock_version(plugin: &PluginView) -> Option<RockVersion> {
+    RockVersion::parse(&plugin.origin.as_ref()?.version)
 }
 
 /// Lists the plugins of the target group. Fails unless the first argument names one of them.

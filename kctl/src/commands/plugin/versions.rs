@@ -16,7 +16,7 @@ pub async fn run(printer: &Printer, args: &VersionsArgs) -> Outcome {
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());
     }
-    printer.many(
+    printer.print_list(
         &found,
         |rock| format!("{}@{}", rock.rock, rock.version),
         |_| rock_table(&found),

@@ -20,14 +20,14 @@ use crate::output::{Printer, count_states, prefix_lines, sort_naturally};
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let mut out = describe_problems(&view.attention, printer.limit());
     if let Some(cluster) = &view.cluster {
-        out.push_str(&printer.table(&member_table(cluster)));
+        out.push_str(&printer.render_table(&member_table(cluster)));
         out.push('\n');
     }
     out.push_str(&describe_nodes(printer, view));
     if !view.plugins.is_empty() {
         let wide = false;
         out.push('\n');
-        out.push_str(&printer.table(&plugin_table(&view.plugins, &view.nodes, wide)));
+        out.push_str(&printer.render_table(&plugin_table(&view.plugins, &view.nodes, wide)));
     }
 
     out.push_str(&describe_fallbacks(&view.nodes));
@@ -111,14 +111,14 @@ fn describe_nodes(printer: &Printer, view: &StatusView) -> String {
     let all = sort_naturally(&view.nodes, |node| &node.id);
     let limit = printer.limit();
     if all.len() <= limit {
-        return printer.table(&node_table(all));
+        return printer.render_table(&node_table(all));
     }
 
     let states = count_states(all.iter().map(|node| node.state.as_str()));
     let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
     let exceptions = rank_exceptions(all, &view.attention);
     if !exceptions.is_empty() {
-        out.push_str(&printer.table(&node_table(exceptions.iter().copied().take(limit))));
+        out.push_str(&printer.render_table(&node_table(exceptions.iter().copied().take(limit))));
     }
     if exceptions.len() > limit {
         out.push_str(&format!(

@@ -115,7 +115,7 @@ impl Invitations {
         })
     }
 
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         format!(
             "\nOn each further member, as root (up to {MEMBER_TOKEN_USES}; three members survive the loss of one):\n  {}\n\n\
              On each Kong node, as root (up to {NODE_TOKEN_USES}):\n  {}\n\n\

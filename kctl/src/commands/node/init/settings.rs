@@ -119,11 +119,11 @@ impl NodeOptions {
     /// Fails if agent.toml contradicts the command line. An ephemeral node gets the new token.
     pub async fn load_existing_config(&self, token: &str) -> Outcome<NodeSettings> {
         let config = Config::load(Path::new(AGENT_CONFIG))?;
-        let located = config.kong()?;
+        let paths = config.kong()?;
         let configured_kong = KongSection {
-            bin: Some(located.bin),
-            conf: Some(located.conf),
-            prefix: Some(located.prefix),
+            bin: Some(paths.bin),
+            conf: Some(paths.conf),
+            prefix: Some(paths.prefix),
             ..config.kong.clone()
         };
         if let Some(difference) = self.find_difference(&config, &configured_kong) {

@@ -71,25 +71,10 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
             &nodes,
         )
         .await?;
-        let packages: Vec<&Package> = releases.iter().map(|release| &release.package).collect();
-        for release in &releases {
-            if name.is_none_or(|name| release.package.plugin.as_str() == name) {
-                let report = check.check_release(
-                    &release.package,
-                    release.find_current_kong(check.target),
-                    &packages,
-                )?;
-                reports.push(InstalledReport {
-                    group,
-                    nodes: ids(&release.nodes),
-                    report,
-                });
-            }
-        }
-        reports.extend(
-            report_unmanaged_plugins(check, group, &nodes)
-                .filter(|r| name.is_none_or(|n| r.report.plugin == n)),
-        );
+        reports.extend(check_releases(check, group, &releases, name)?);
+        let unmanaged = report_unmanaged_plugins(check, group, &nodes);
+        reports
+            .extend(unmanaged.filter(|entry| name.is_none_or(|name| entry.report.plugin == name)));
     }
     if let Some(name) = name
         && reports.is_empty()
@@ -101,6 +86,30 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
     }
 
     print_reports(ctx, args, &reports, &nodes, groups.len())
+}
+
+/// Lints the releases of a group, or only those of `only_plugin`.
+fn check_releases<'a>(
+    check: UpgradeCheck<'_>,
+    group: &'a str,
+    releases: &[Release<'a>],
+    only_plugin: Option<&str>,
+) -> Outcome<Vec<InstalledReport<'a>>> {
+    // A plugin may require the modules of any other plugin in its group.
+    let packages: Vec<&Package> = releases.iter().map(|release| &release.package).collect();
+    let mut reports = Vec::new();
+    for release in releases {
+        if only_plugin.is_some_and(|name| release.package.plugin.as_str() != name) {
+            continue;
+        }
+        let current_kong = release.find_current_kong(check.target);
+        reports.push(InstalledReport {
+            group,
+            nodes: ids(&release.nodes),
+            report: check.check_release(&release.package, current_kong, &packages)?,
+        });
+    }
+    Ok(reports)
 }
 
 /// Prints the reports, and fails if one has an error.
@@ -126,15 +135,15 @@ fn print_reports(
     match ctx.printer.format {
         Format::Sarif => ctx
             .printer
-            .text(&format!("{:#}\n", lint::render_sarif(&lint_reports)))?,
+            .print_text(&format!("{:#}\n", lint::render_sarif(&lint_reports)))?,
         Format::Table | Format::Wide => {
             let notes = args.notes || ctx.printer.format == Format::Wide;
             let text = render_text(reports, group_count > 1, notes);
             let target = args.judge.kong.unwrap_or_default();
             let last_line = summarize(&lint_reports, target, silent_nodes.is_empty());
-            ctx.printer.text(&format!("{text}{last_line}\n"))?;
+            ctx.printer.print_text(&format!("{text}{last_line}\n"))?;
         }
-        _ => ctx.printer.many(
+        _ => ctx.printer.print_list(
             reports,
             |installed| installed.report.plugin.clone(),
             |_| Vec::new(),

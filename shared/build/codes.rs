@@ -1,4 +1,4 @@
-//! Generates the enum `Code` and the table `CATALOGUE` from the text files in `src/codes`.
+//! Generates the enum `Code` and the table `CATALOGUE` from the text files in `src/errors/codes`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,7 +35,7 @@ pub fn generate() -> Result<String, String> {
     let mut entries = String::new();
     let mut seen = BTreeSet::new();
     for family in FAMILIES {
-        let path = format!("src/codes/{family}.txt");
+        let path = format!("src/errors/codes/{family}.txt");
         println!("cargo:rerun-if-changed={path}");
         let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
 

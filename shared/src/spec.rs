@@ -4,11 +4,17 @@
 //! what was observed or proven, never what was merely requested.
 
 mod config_home;
+pub mod configs;
 mod kong_role;
+pub mod method;
+pub mod nginx;
+pub mod probe;
 mod purpose;
 mod runtime;
 mod shipped;
 mod step_word;
+pub mod timeline;
+pub mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

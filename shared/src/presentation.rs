@@ -1,0 +1,18 @@
+//! Turns the API's views into text for people.
+//!
+//! A module belongs here if the terminal and the dashboard must word something the same way.
+//! Layout and colours stay with each of them.
+//!
+//! - [`attention`]: the problems of a cluster, each with its fix.
+//! - [`reach`]: on how many nodes a plugin runs now.
+//! - [`preview`]: what a removal would do.
+//! - [`operation_log`], [`evidence`]: what an operation did, and how it affected traffic.
+//! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
+
+pub mod attention;
+pub mod evidence;
+pub mod operation_log;
+pub mod plural;
+pub mod preview;
+pub mod reach;
+pub mod word;

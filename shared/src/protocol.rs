@@ -1,0 +1,21 @@
+//! How members, agents and clients talk to each other, also across releases of kctl.
+//!
+//! A module belongs here if it defines how a value travels in a message.
+//!
+//! - [`proto`], [`codec`]: the generated gRPC messages and their codec. The `kctl.v1` views double
+//!   as the JSON that users see.
+//! - [`convert`], [`saved_entities`]: the agent protocol, from domain types to messages and back.
+//! - [`operation`], [`node_state`], [`member_state`]: the states that views carry as strings.
+//! - [`open_enum`], [`word_enum!`](crate::word_enum): the macros that define such enums.
+//! - [`level`]: which features each build of kctl understands.
+
+pub mod codec;
+pub mod convert;
+pub mod level;
+pub mod member_state;
+pub mod node_state;
+pub mod open_enum;
+pub mod operation;
+pub mod proto;
+pub mod saved_entities;
+mod word_enum;

@@ -1,4 +1,10 @@
 //! Generates the enum `Code` and the table `CATALOGUE` from the text files in `src/errors/codes`.
+//!
+//! Each line of these files defines one code. The topic is optional:
+//!
+//! ```text
+//! CODE | class, topic | what it means | why it happens | what to do
+//! ```
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -30,6 +36,7 @@ const TOPICS: [(&str, &str); 5] = [
     ("token", "Some(Topic::Token)"),
 ];
 
+/// Returns the Rust source, or the file and line of the first mistake.
 pub fn generate() -> Result<String, String> {
     let mut variants = String::new();
     let mut entries = String::new();
@@ -43,8 +50,14 @@ pub fn generate() -> Result<String, String> {
             if line.starts_with('#') || line.trim().is_empty() {
                 continue;
             }
-            let [code, class, topic, means, why, todo] =
-                parse(line).map_err(|why| format!("{path}:{number}: {why}"))?;
+            let CatalogueLine {
+                code,
+                class,
+                topic,
+                means,
+                why,
+                todo,
+            } = parse_line(line).map_err(|why| format!("{path}:{number}: {why}"))?;
             if !seen.insert(code.to_owned()) {
                 return Err(format!("{path}:{number}: {code} is in the catalogue twice"));
             }
@@ -67,8 +80,18 @@ pub fn generate() -> Result<String, String> {
     ))
 }
 
-/// The fields of a line, with the class and the topic as Rust.
-fn parse(line: &str) -> Result<[&str; 6], String> {
+struct CatalogueLine<'a> {
+    code: &'a str,
+    /// The name of a variant of `Class`.
+    class: &'static str,
+    /// A Rust expression of type `Option<Topic>`.
+    topic: &'static str,
+    means: &'a str,
+    why: &'a str,
+    todo: &'a str,
+}
+
+fn parse_line(line: &str) -> Result<CatalogueLine<'_>, String> {
     let fields: Vec<&str> = line.split(" | ").map(str::trim).collect();
     let [code, class, means, why, todo] = fields[..] else {
         return Err("expected CODE | class | what it means | why it happens | what to do".into());
@@ -84,20 +107,24 @@ fn parse(line: &str) -> Result<[&str; 6], String> {
         return Err(format!("no full stop ends: {text}"));
     }
     let (class, topic) = match class.split_once(", ") {
-        Some((class, topic)) => (class, variant(&TOPICS, "topic", topic)?),
+        Some((class, topic)) => (class, look_up_variant(&TOPICS, "topic", topic)?),
         None => (class, "None"),
     };
-    Ok([
+    Ok(CatalogueLine {
         code,
-        variant(&CLASSES, "class", class)?,
+        class: look_up_variant(&CLASSES, "class", class)?,
         topic,
         means,
         why,
         todo,
-    ])
+    })
 }
 
-fn variant(known: &[(&str, &'static str)], what: &str, word: &str) -> Result<&'static str, String> {
+fn look_up_variant(
+    known: &[(&str, &'static str)],
+    what: &str,
+    word: &str,
+) -> Result<&'static str, String> {
     known
         .iter()
         .find(|(known, _)| *known == word)

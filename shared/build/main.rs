@@ -1,4 +1,6 @@
-//! Compiles the protobuf files with protox, so that no protoc is needed on the machine, and the catalogue of codes.
+//! Generates Rust from the protobuf files and from the catalogue of codes.
+//!
+//! protox compiles the protobuf files, so the build needs no protoc.
 
 mod codes;
 
@@ -6,7 +8,8 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message as _;
 
-const TIMES: &[&str] = &[
+/// The fields that JSON shows as RFC 3339 times, in whichever message they occur.
+const TIMESTAMP_FIELDS: &[&str] = &[
     "created_at",
     "finished_at",
     "started_at",
@@ -29,22 +32,35 @@ fn main() -> Result<(), Box<dyn Error>> {
         "kctl/raft/v1/raft.proto",
     ];
     println!("cargo:rerun-if-changed={}", root.display());
-    let set = protox::compile(files, [&root])?;
+    let descriptors = protox::compile(files, [&root])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
-    let methods = set.file.iter().flat_map(|file| {
-        let services = file.service.iter();
-        services.flat_map(|s| {
-            s.method
-                .iter()
-                .map(|m| format!("{}.{}/{}", file.package(), s.name(), m.name()))
-        })
-    });
-    fs::write(
-        out.join("methods.rs"),
-        format!("{:?}", methods.collect::<Vec<_>>()),
-    )?;
-    // The public messages are the JSON shape too: snake_case names, numbers as numbers, RFC 3339 times.
+    fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+
+    // `proto::METHODS` includes this list.
+    let mut methods = Vec::new();
+    for file in &descriptors.file {
+        for service in &file.service {
+            for method in &service.method {
+                methods.push(format!(
+                    "{}.{}/{}",
+                    file.package(),
+                    service.name(),
+                    method.name()
+                ));
+            }
+        }
+    }
+    fs::write(out.join("methods.rs"), format!("{methods:?}"))?;
+
+    configure_generator().compile_fds(descriptors)?;
+
+    fs::write(out.join("codes.rs"), codes::generate()?)?;
+    Ok(())
+}
+
+/// Adds serde to the public messages, because they are the JSON output too: snake_case names,
+/// numbers as numbers, RFC 3339 times.
+fn configure_generator() -> tonic_prost_build::Builder {
     let mut config = tonic_prost_build::configure()
         .build_transport(true)
         .codec_path("crate::codec::SmallBufferCodec")
@@ -70,12 +86,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
         );
     }
-    for field in TIMES {
+    for field in TIMESTAMP_FIELDS {
         config =
             config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");
     }
-    config.compile_fds(set)?;
-
-    fs::write(out.join("codes.rs"), codes::generate()?)?;
-    Ok(())
+    config
 }

@@ -14,9 +14,10 @@ use crate::proto::v1;
 use crate::time::Timestamp;
 
 /// Metadata key with which a client identifies itself, `user@host`.
+// RENAME: CLIENT_METADATA_KEY
 pub const CLIENT: &str = "kctl-client";
 /// Size of the buffer that is hashed, in bytes; enough for most records.
-const USUAL: usize = 512;
+const HASH_BUFFER_BYTES: usize = 512;
 /// Stands for the hash before the first record.
 pub const GENESIS: Digest = Digest([0; 32]);
 
@@ -64,11 +65,18 @@ pub struct ChainBreak {
 
 impl Record {
     /// Computes the hash over all fields except the hash itself.
+    // RENAME: compute_hash
     pub fn computed(&self) -> Digest {
-        let s = &self.subject;
-        let names = (&s.group, &s.plugin, &s.node, &s.operation, &s.member);
-        let place = (self.seq, self.index, self.offset, self.at);
-        let words = (
+        let subject = &self.subject;
+        let names = (
+            &subject.group,
+            &subject.plugin,
+            &subject.node,
+            &subject.operation,
+            &subject.member,
+        );
+        let position = (self.seq, self.index, self.offset, self.at);
+        let texts = (
             &self.who,
             &self.verb,
             &self.reason,
@@ -76,8 +84,8 @@ impl Record {
             &self.detail,
         );
         // No maps and no floats: the encoding is deterministic and cannot fail.
-        let mut body = Vec::with_capacity(USUAL);
-        let _written = serde_json::to_writer(&mut body, &(place, words, names, self.previous));
+        let mut body = Vec::with_capacity(HASH_BUFFER_BYTES);
+        let _written = serde_json::to_writer(&mut body, &(position, texts, names, self.previous));
         Digest(Sha256::digest(body).into())
     }
 }
@@ -87,7 +95,7 @@ impl Record {
 /// # Errors
 /// The first record that was changed, or next to which a record is missing.
 pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
-    let mut before: Option<&Record> = None;
+    let mut previous_record: Option<&Record> = None;
     for record in records {
         let broken = |why: &str| ChainBreak {
             seq: record.seq,
@@ -98,51 +106,51 @@ pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
                 "it was changed: its content does not match its hash",
             ));
         }
-        match before {
+        match previous_record {
             None if record.seq == 1 && record.previous != GENESIS => {
                 return Err(broken(
                     "it is the first record but refers to an earlier one",
                 ));
             }
-            Some(b) if record.seq != b.seq + 1 => {
+            Some(previous) if record.seq != previous.seq + 1 => {
                 return Err(broken(&format!(
                     "it comes after record {}: records are missing or out of order",
-                    b.seq
+                    previous.seq
                 )));
             }
-            Some(b) if record.previous != b.hash => {
+            Some(previous) if record.previous != previous.hash => {
                 return Err(broken(&format!(
                     "its link does not match the hash of record {}",
-                    b.seq
+                    previous.seq
                 )));
             }
             _ => {}
         }
-        before = Some(record);
+        previous_record = Some(record);
     }
-    Ok(before.map(|r| r.hash))
+    Ok(previous_record.map(|record| record.hash))
 }
 
 impl From<&Record> for v1::AuditRecord {
-    fn from(r: &Record) -> Self {
-        let s = r.subject.clone();
+    fn from(record: &Record) -> Self {
+        let subject = record.subject.clone();
         Self {
-            seq: r.seq,
-            index: r.index,
-            offset: r.offset,
-            created_at: Some(r.at.to_proto()),
-            who: r.who.clone(),
-            verb: r.verb.clone().into_owned(),
-            group: s.group,
-            plugin: s.plugin,
-            node: s.node,
-            operation: s.operation,
-            member: s.member,
-            reason: r.reason.clone(),
-            request_id: r.request_id.clone(),
-            detail: r.detail.to_string(),
-            previous: r.previous.to_string(),
-            hash: r.hash.to_string(),
+            seq: record.seq,
+            index: record.index,
+            offset: record.offset,
+            created_at: Some(record.at.to_proto()),
+            who: record.who.clone(),
+            verb: record.verb.clone().into_owned(),
+            group: subject.group,
+            plugin: subject.plugin,
+            node: subject.node,
+            operation: subject.operation,
+            member: subject.member,
+            reason: record.reason.clone(),
+            request_id: record.request_id.clone(),
+            detail: record.detail.to_string(),
+            previous: record.previous.to_string(),
+            hash: record.hash.to_string(),
         }
     }
 }
@@ -150,33 +158,36 @@ impl From<&Record> for v1::AuditRecord {
 impl TryFrom<v1::AuditRecord> for Record {
     type Error = Fault;
 
-    fn try_from(r: v1::AuditRecord) -> Result<Self, Fault> {
-        let bad = |e: crate::digest::DigestError| {
-            Fault::new(Code::AUDIT_BROKEN, format!("record {}: {e}", r.seq))
-                .hint("kctl explain AUDIT_BROKEN")
+    fn try_from(record: v1::AuditRecord) -> Result<Self, Fault> {
+        let invalid_hash = |error: crate::digest::DigestError| {
+            Fault::new(
+                Code::AUDIT_BROKEN,
+                format!("record {}: {error}", record.seq),
+            )
+            .hint("kctl explain AUDIT_BROKEN")
         };
-        let time = r.created_at.unwrap_or_default();
+        let time = record.created_at.unwrap_or_default();
         let ms = u64::try_from(time.seconds).unwrap_or(0) * 1_000
             + u64::try_from(time.nanos).unwrap_or(0) / 1_000_000;
         Ok(Self {
-            previous: r.previous.parse().map_err(bad)?,
-            hash: r.hash.parse().map_err(bad)?,
-            seq: r.seq,
-            index: r.index,
-            offset: r.offset,
+            previous: record.previous.parse().map_err(invalid_hash)?,
+            hash: record.hash.parse().map_err(invalid_hash)?,
+            seq: record.seq,
+            index: record.index,
+            offset: record.offset,
             at: Timestamp(ms),
-            who: r.who,
-            verb: r.verb.into(),
+            who: record.who,
+            verb: record.verb.into(),
             subject: Subject {
-                group: r.group,
-                plugin: r.plugin,
-                node: r.node,
-                operation: r.operation,
-                member: r.member,
+                group: record.group,
+                plugin: record.plugin,
+                node: record.node,
+                operation: record.operation,
+                member: record.member,
             },
-            reason: r.reason,
-            request_id: r.request_id,
-            detail: r.detail.into(),
+            reason: record.reason,
+            request_id: record.request_id,
+            detail: record.detail.into(),
         })
     }
 }
@@ -187,7 +198,7 @@ mod tests {
 
     fn chain(length: u64) -> Vec<Record> {
         let mut previous = GENESIS;
-        let one = |seq| {
+        let next_record = |seq| {
             let mut record = Record {
                 seq,
                 index: seq * 3,
@@ -209,7 +220,7 @@ mod tests {
             previous = record.hash;
             record
         };
-        (1..=length).map(one).collect()
+        (1..=length).map(next_record).collect()
     }
 
     #[test]
@@ -220,14 +231,18 @@ mod tests {
             verify(&good[2..]).is_ok(),
             "older ones may have been archived"
         );
+
         let mut changed = good.clone();
         changed[2].who = "eve@desk".into();
         assert_eq!(verify(&changed).unwrap_err().seq, 3);
+
         // With its own hash adjusted, the next record reveals the change.
         changed[2].hash = changed[2].computed();
         assert_eq!(verify(&changed).unwrap_err().seq, 4);
+
         let missing = [&good[..2], &good[3..]].concat();
         assert_eq!(verify(&missing).unwrap_err().seq, 4);
+
         let moved = [&good[..1], &good[2..3], &good[1..2]].concat();
         assert_eq!(verify(&moved).unwrap_err().seq, 3);
     }

@@ -1,7 +1,7 @@
 //! The manifest of a directory that `kctl plugin export` wrote. Kong does not need it.
 //!
-//! The next export finds its own files by it, and a container checks its fallback against it. Images keep it for years, so
-//! it is stored data.
+//! The next export uses it to recognize its own files, and a container checks its fallback plugins
+//! against it. Images keep the manifest for years, so its format must stay compatible.
 
 use std::collections::{BTreeMap, BTreeSet};
 

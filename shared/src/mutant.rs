@@ -101,33 +101,34 @@ mod planted {
     use super::Mutant;
 
     /// Whether any thread ever planted a bug. Simulations ask millions of times, mostly without one.
-    static ANY: AtomicBool = AtomicBool::new(false);
+    static ANY_PLANTED: AtomicBool = AtomicBool::new(false);
 
     thread_local! {
-        static PRESENT: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static THREAD_MUTANT: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
     impl Mutant {
         /// Whether this bug is planted: on this thread, or in the whole process because `KCTL_MUTANT` names it.
         #[inline]
         pub fn is_planted(self) -> bool {
-            static EVERYWHERE: OnceLock<Option<Mutant>> = OnceLock::new();
-            let everywhere = EVERYWHERE.get_or_init(|| {
+            static PROCESS_MUTANT: OnceLock<Option<Mutant>> = OnceLock::new();
+            let process_mutant = PROCESS_MUTANT.get_or_init(|| {
                 let name = std::env::var("KCTL_MUTANT").ok()?;
                 Self::ALL
                     .iter()
                     .copied()
                     .find(|mutant| mutant.name() == name)
             });
-            *everywhere == Some(self) || ANY.load(Ordering::Relaxed) && PRESENT.get() == Some(self)
+            *process_mutant == Some(self)
+                || (ANY_PLANTED.load(Ordering::Relaxed) && THREAD_MUTANT.get() == Some(self))
         }
 
-        /// Runs `what` with this bug planted on this thread; other threads are not affected.
-        pub fn plant<R>(self, what: impl FnOnce() -> R) -> R {
-            ANY.store(true, Ordering::Relaxed);
-            PRESENT.set(Some(self));
-            let result = what();
-            PRESENT.set(None);
+        /// Runs `work` with this bug planted on this thread; other threads are not affected.
+        pub fn plant<R>(self, work: impl FnOnce() -> R) -> R {
+            ANY_PLANTED.store(true, Ordering::Relaxed);
+            THREAD_MUTANT.set(Some(self));
+            let result = work();
+            THREAD_MUTANT.set(None);
             result
         }
     }

@@ -1,5 +1,5 @@
-//! The port to the clock and to threads. On a simulated thread the simulation sets the time, and all work runs on that
-//! thread.
+//! Lets a simulation replace the clock and the thread pool. On a simulated thread the simulation
+//! sets the time, and all work runs on that thread.
 //!
 //! The simulation belongs to the thread and is not an argument, because code everywhere reads the clock. Deadlines,
 //! pauses and ages use tokio's clock, which a simulation drives anyway.
@@ -15,6 +15,7 @@ thread_local! {
 }
 
 /// Makes this thread a simulated one, permanently.
+// RENAME: enter_simulation
 pub fn enter(clock: fn() -> Timestamp) {
     CLOCK.set(Some(clock));
 }

@@ -14,7 +14,8 @@ use crate::runtime;
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The wall clock, or that of a simulation. For shells only: pure modules get time as an argument.
+    /// The wall clock, or that of a simulation. Pure modules must take the time as an argument
+    /// instead.
     pub fn now() -> Self {
         if let Some(now) = runtime::now() {
             return now;
@@ -55,7 +56,7 @@ impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = i64::try_from(self.0).unwrap_or(i64::MAX);
         match jiff::Timestamp::from_millisecond(ms) {
-            Ok(t) => write!(f, "{t:.3}"),
+            Ok(time) => write!(f, "{time:.3}"),
             Err(_) => write!(f, "@{}", self.0),
         }
     }
@@ -66,25 +67,25 @@ pub mod rfc3339 {
     use serde::{Deserialize, Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(
-        t: &Option<prost_types::Timestamp>,
-        s: S,
+        time: &Option<prost_types::Timestamp>,
+        serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        match t.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()) {
-            Some(t) => s.collect_str(&format_args!("{t:.3}")),
-            None => s.serialize_none(),
+        match time.and_then(|time| jiff::Timestamp::new(time.seconds, time.nanos).ok()) {
+            Some(time) => serializer.collect_str(&format_args!("{time:.3}")),
+            None => serializer.serialize_none(),
         }
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(
-        d: D,
+        deserializer: D,
     ) -> Result<Option<prost_types::Timestamp>, D::Error> {
-        let Some(text) = Option::<String>::deserialize(d)? else {
+        let Some(text) = Option::<String>::deserialize(deserializer)? else {
             return Ok(None);
         };
-        let t: jiff::Timestamp = text.parse().map_err(serde::de::Error::custom)?;
+        let time: jiff::Timestamp = text.parse().map_err(serde::de::Error::custom)?;
         Ok(Some(prost_types::Timestamp {
-            seconds: t.as_second(),
-            nanos: t.subsec_nanosecond(),
+            seconds: time.as_second(),
+            nanos: time.subsec_nanosecond(),
         }))
     }
 }

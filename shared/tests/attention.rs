@@ -28,16 +28,16 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
         state: state.into(),
         ..MemberView::default()
     };
-    let waits = WaitingOn {
+    let blocking_wait = WaitingOn {
         node: "b".into(),
         reason: "KONG_DOWN".into(),
         ..WaitingOn::default()
     };
-    let works = WaitingOn {
+    let work_in_progress = WaitingOn {
         reason: "IN_PROGRESS".into(),
         ..WaitingOn::default()
     };
-    let old = NodeView {
+    let lost_node_with_old_kong = NodeView {
         kong_version: "3.8.0".into(),
         ..node("b", "Lost", &[])
     };
@@ -49,18 +49,21 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
             epoch: 1,
             ..ClusterView::default()
         }),
-        nodes: vec![node("a", "Live", &[("IN_USE_NOT_ENABLED", "m")]), old],
+        nodes: vec![
+            node("a", "Live", &[("IN_USE_NOT_ENABLED", "m")]),
+            lost_node_with_old_kong,
+        ],
         operations: vec![OperationView {
             id: "o".into(),
-            waiting_on: vec![waits, works],
+            waiting_on: vec![blocking_wait, work_in_progress],
             ..OperationView::default()
         }],
         ..StatusView::default()
     };
     let found = found(&view);
-    let seen: Vec<_> = found
+    let codes_and_nodes: Vec<_> = found
         .iter()
-        .map(|t| (t.code.as_str(), t.node.as_deref().unwrap_or("-")))
+        .map(|item| (item.code.as_str(), item.node.as_deref().unwrap_or("-")))
         .collect();
     let expected = [
         ("NO_LEADER", "-"),
@@ -70,7 +73,7 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
         ("OPERATION_WAITING", "b"),
         ("VERSION_SKEW", "-"),
     ];
-    assert_eq!(seen, expected);
+    assert_eq!(codes_and_nodes, expected);
 }
 
 #[test]
@@ -79,7 +82,7 @@ fn nodes_with_the_same_problem_share_one_entry_and_its_fix() {
         "stamp is in use but not enabled in kong.conf: Kong will not start after the next restart";
     let stale =
         "stamp is in use but not loaded: this node ignores all changes of plugin configurations";
-    let broken = [("IN_USE_NOT_ENABLED", used), ("STALE_ITERATOR", stale)];
+    let conditions = [("IN_USE_NOT_ENABLED", used), ("STALE_ITERATOR", stale)];
     let plugin = PluginView {
         name: "stamp".into(),
         group: "default".into(),
@@ -89,28 +92,27 @@ fn nodes_with_the_same_problem_share_one_entry_and_its_fix() {
     };
     let nodes = vec![
         node("a", "Live", &[]),
-        node("b", "Live", &broken),
-        node("c", "Live", &broken),
+        node("b", "Live", &conditions),
+        node("c", "Live", &conditions),
     ];
     let view = StatusView {
         nodes,
         plugins: vec![plugin],
         ..StatusView::default()
     };
-    let [only] = &list(&view)[..] else {
+    let [entry] = &list(&view)[..] else {
         panic!("{:?}", list(&view))
     };
-    assert_eq!(
-        (only.severity.as_str(), only.nodes.join(" ").as_str()),
-        ("error", "b c")
-    );
-    assert_eq!(only.fix, "kctl plugin enable stamp --all-nodes");
+    assert_eq!(entry.severity, "error");
+    assert_eq!(entry.nodes, ["b", "c"]);
+    assert_eq!(entry.fix, "kctl plugin enable stamp --all-nodes");
 
-    let foreign = StatusView {
+    // A plugin that kctl does not manage must be installed first.
+    let unmanaged = StatusView {
         plugins: Vec::new(),
         ..view
     };
-    let fix = &list(&foreign)[0].fix;
+    let fix = &list(&unmanaged)[0].fix;
     assert!(
         fix.starts_with("kctl plugin install DIRECTORY-OF-stamp --all-nodes"),
         "{fix}"
@@ -131,14 +133,15 @@ fn a_hold_is_listed_only_when_an_operation_waits_for_it() {
         ..StatusView::default()
     };
     assert_eq!(list(&view), []);
-    let waits = WaitingOn {
+
+    let blocking_wait = WaitingOn {
         node: "a".into(),
         reason: "NODE_HELD".into(),
         ..WaitingOn::default()
     };
     let operation = OperationView {
         id: "o".into(),
-        waiting_on: vec![waits],
+        waiting_on: vec![blocking_wait],
         ..OperationView::default()
     };
     let waiting = list(&StatusView {
@@ -157,19 +160,19 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
         method: method.into(),
         ..FoundPluginView::default()
     };
-    let with = |id: &str, found| NodeView {
+    let node_with = |id: &str, found| NodeView {
         found,
         ..node(id, "Live", &[])
     };
     let nodes = vec![
-        with(
+        node_with(
             "a",
             vec![
                 found("stamp", "1.0.0", true, ""),
                 found("quota", "2.0.0", true, "store"),
             ],
         ),
-        with("b", vec![found("stamp", "1.1.0", false, "")]),
+        node_with("b", vec![found("stamp", "1.1.0", false, "")]),
     ];
     let view = StatusView {
         nodes,
@@ -178,9 +181,8 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
     let [stamp] = &by_hand(&view)[..] else {
         panic!("{:?}", by_hand(&view))
     };
-    assert_eq!(
-        (stamp.nodes.as_slice(), stamp.loaded, stamp.versions.len()),
-        (&["a", "b"][..], 1, 2)
-    );
+    assert_eq!(stamp.nodes, ["a", "b"]);
+    assert_eq!(stamp.loaded, 1);
+    assert_eq!(stamp.versions.len(), 2);
     assert_eq!(stamp.adopt(), "kctl node adopt a stamp");
 }

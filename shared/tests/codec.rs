@@ -1,4 +1,4 @@
-//! The gRPC codec.
+//! Tests that the gRPC codec keeps the buffers of long-lived streams small.
 
 use bytes::Bytes;
 use kctl_shared::codec::SmallBufferCodec;
@@ -7,7 +7,7 @@ use tonic::codec::{Codec as _, EncodeBody};
 use tonic::codegen::tokio_stream;
 
 #[tokio::test]
-async fn a_stream_lets_go_of_the_buffer_of_a_large_message() {
+async fn a_stream_does_not_reuse_the_buffer_of_a_large_message() {
     let mut codec = SmallBufferCodec::<Bytes, Bytes>::default();
     let sent = [vec![1; 50_000], vec![2; 50]].map(Bytes::from);
     let body = EncodeBody::new_client(

@@ -11,8 +11,8 @@ use crate::open_enum::open_enum;
 include!(concat!(env!("OUT_DIR"), "/codes.rs"));
 
 /// How similar (0 to 1) a code must be to a misspelt one to be suggested.
-const ALIKE: f64 = 0.86;
-const MOST_NEAR: usize = 5;
+const MIN_SIMILARITY: f64 = 0.86;
+const MAX_SUGGESTIONS: usize = 5;
 
 /// The kind of an error. It decides the gRPC status, the HTTP status and kctl's exit code, so a released code
 /// only ever moves to a class with the same exit code.
@@ -27,7 +27,7 @@ pub enum Class {
     Unavailable,
     /// The request is valid, but something that it needs does not answer now, such as an agent or Kong. kctl does not retry.
     Temporary,
-    /// Credentials are missing or do not count.
+    /// Credentials are missing or invalid.
     Unauthenticated,
     /// The caller may not do this.
     Denied,
@@ -41,7 +41,7 @@ pub enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     Certificate,
-    /// The file kong.conf as it is, not an edit of it.
+    /// The existing kong.conf, as opposed to an edit of it.
     ConfFile,
     /// Configurations. On a node, such a problem breaks nothing, and the remedy of its code applies.
     Configs,
@@ -59,8 +59,11 @@ pub struct Entry {
     pub topic: Option<Topic>,
     /// Where it comes from: `kong`, `agent`, `package`, `lint`, `cluster`, `config` or `cli`.
     pub family: &'static str,
+    /// What the code means.
     pub means: &'static str,
+    /// Why it happens.
     pub why: &'static str,
+    /// What to do about it.
     pub todo: &'static str,
 }
 
@@ -93,33 +96,37 @@ pub fn all() -> impl Iterator<Item = &'static Entry> {
 
 /// Looks up what a person typed: in upper or lower case, with `-`, blanks or `_`.
 pub fn find(code: &str) -> Option<&'static Entry> {
-    Code::parse(&normal(code)).entry()
+    Code::parse(&normalize(code)).entry()
 }
 
 /// Suggests codes for a misspelt one, the most similar first.
+// RENAME: suggest
 pub fn near(code: &str) -> Vec<&'static str> {
-    let code = normal(code);
-    let part = |entry: &Entry| code.len() > 2 && entry.code.as_str().contains(code.as_str());
-    let score = |entry: &Entry| {
-        if part(entry) {
-            1.0
-        } else {
-            strsim::jaro_winkler(&code, entry.code.as_str())
-        }
-    };
-    let mut found: Vec<(f64, &'static str)> = all()
-        .map(|e| (score(e), e.code.as_str()))
-        .filter(|(s, _)| *s >= ALIKE)
+    let code = normalize(code);
+    let mut candidates: Vec<(f64, &'static str)> = all()
+        .map(|entry| (similarity(&code, entry.code.as_str()), entry.code.as_str()))
+        .filter(|(score, _)| *score >= MIN_SIMILARITY)
         .collect();
-    found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(b.1)));
-    found
+    candidates.sort_by(|(score_a, code_a), (score_b, code_b)| {
+        score_b.total_cmp(score_a).then(code_a.cmp(code_b))
+    });
+    candidates
         .into_iter()
-        .take(MOST_NEAR)
+        .take(MAX_SUGGESTIONS)
         .map(|(_, code)| code)
         .collect()
 }
 
-fn normal(code: &str) -> String {
+/// From 0 to 1. Three or more characters that occur in the code count as a perfect match.
+fn similarity(input: &str, code: &str) -> f64 {
+    if input.len() > 2 && code.contains(input) {
+        1.0
+    } else {
+        strsim::jaro_winkler(input, code)
+    }
+}
+
+fn normalize(code: &str) -> String {
     code.trim().to_ascii_uppercase().replace(['-', ' '], "_")
 }
 

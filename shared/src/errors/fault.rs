@@ -9,13 +9,14 @@ use tonic::{Code as Grpc, Status};
 
 use crate::codes::{Class, Code};
 
-const CODE: &str = "kctl-code";
-const HINT: &str = "kctl-hint";
-const LEADER: &str = "kctl-leader";
-/// Most bytes of an error's message and hint on the wire. They may quote a request, and travel in headers. Above 16 KiB a client
-/// or a forwarding member drops those, and reports a broken connection.
-const MAX_ERROR: usize = 12_000;
-const MAX_HINT: usize = 3_000;
+const CODE_KEY: &str = "kctl-code";
+const HINT_KEY: &str = "kctl-hint";
+const LEADER_KEY: &str = "kctl-leader";
+/// Limits for an error's message and hint on the wire. Both may quote a request, and both travel
+/// in headers. A client or a forwarding member drops headers above 16 KiB, and reports a broken
+/// connection instead.
+const MAX_MESSAGE_BYTES: usize = 12_000;
+const MAX_HINT_BYTES: usize = 3_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{code}: {message}")]
@@ -46,22 +47,27 @@ impl Fault {
     /// Converts the error to a gRPC status. `leader` is the URL of the leader's gRPC endpoint, when this member cannot
     /// answer itself.
     pub fn to_status(&self, leader: Option<&str>) -> Status {
-        let mut status = Status::new(self.code.class().into(), shorten(&self.message, MAX_ERROR));
-        let hint = shorten(&self.hint, MAX_HINT);
+        let mut status = Status::new(
+            self.code.class().into(),
+            shorten(&self.message, MAX_MESSAGE_BYTES),
+        );
+        let hint = shorten(&self.hint, MAX_HINT_BYTES);
         for (key, value) in [
-            (CODE, self.code.as_str()),
-            (HINT, &hint),
-            (LEADER, leader.unwrap_or("")),
+            (CODE_KEY, self.code.as_str()),
+            (HINT_KEY, &hint),
+            (LEADER_KEY, leader.unwrap_or("")),
         ] {
             // Metadata must be visible ASCII. Other values are dropped rather than turned into another error.
-            if let (false, Ok(value)) = (value.is_empty(), MetadataValue::try_from(value)) {
+            if !value.is_empty()
+                && let Ok(value) = MetadataValue::try_from(value)
+            {
                 status.metadata_mut().insert(key, value);
             }
         }
         status
     }
 
-    /// The error in a status, or one made from its gRPC code, and the leader that it points to.
+    /// Reads the error from a gRPC status. Also returns the leader's URL, if the status has one.
     pub fn from_status(status: &Status) -> (Self, Option<String>) {
         let text = |key| {
             status
@@ -70,39 +76,44 @@ impl Fault {
                 .and_then(|v| v.to_str().ok())
                 .map(str::to_owned)
         };
-        let code = text(CODE)
-            .map(|code| Code::parse(&code))
-            .unwrap_or_else(|| match status.code() {
-                Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::Cancelled => Code::UNREACHABLE,
-                // Only errors of this side have a source: the connection broke during the call.
-                Grpc::Unknown | Grpc::Internal if std::error::Error::source(status).is_some() => {
-                    Code::UNREACHABLE
-                }
-                Grpc::NotFound => Code::NOT_FOUND,
-                Grpc::Unauthenticated | Grpc::PermissionDenied => Code::NOT_ALLOWED,
-                _ => Code::INTERNAL,
-            });
+        let code = text(CODE_KEY).map_or_else(|| infer_code(status), |code| Code::parse(&code));
         let fault = Self {
             code,
             message: status.message().into(),
-            hint: text(HINT).unwrap_or_default(),
+            hint: text(HINT_KEY).unwrap_or_default(),
         };
-        (fault, text(LEADER))
+        (fault, text(LEADER_KEY))
     }
 }
 
-/// Cuts a text whose percent-encoded form may be longer than `limit`.
+/// Picks a code for a status that has none of kctl's, such as an error of the transport.
+fn infer_code(status: &Status) -> Code {
+    // Only locally created errors have a source: the connection broke during the call.
+    let is_local = std::error::Error::source(status).is_some();
+    match status.code() {
+        Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::Cancelled => Code::UNREACHABLE,
+        Grpc::Unknown | Grpc::Internal if is_local => Code::UNREACHABLE,
+        Grpc::NotFound => Code::NOT_FOUND,
+        Grpc::Unauthenticated | Grpc::PermissionDenied => Code::NOT_ALLOWED,
+        _ => Code::INTERNAL,
+    }
+}
+
+/// Truncates a text whose percent-encoded form may be longer than `limit`.
 fn shorten(text: &str, limit: usize) -> String {
-    let mut encoded = 0;
-    let excess = text.char_indices().find(|(_, c)| {
-        encoded += if c.is_ascii_alphanumeric() {
+    let mut encoded_len = 0;
+    for (offset, c) in text.char_indices() {
+        // At worst, each byte of any other character becomes `%XX`.
+        encoded_len += if c.is_ascii_alphanumeric() {
             1
         } else {
             3 * c.len_utf8()
         };
-        encoded > limit
-    });
-    excess.map_or_else(|| text.to_owned(), |(at, _)| format!("{}...", &text[..at]))
+        if encoded_len > limit {
+            return format!("{}...", &text[..offset]);
+        }
+    }
+    text.to_owned()
 }
 
 impl From<Fault> for Status {
@@ -141,20 +152,18 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_is_no_bad_request() {
+    fn unreachable_codes_map_to_grpc_unavailable() {
         for entry in
             crate::codes::all().filter(|entry| entry.code.as_str().ends_with("UNREACHABLE"))
         {
             let status = Fault::new(entry.code.clone(), "no answer").to_status(None);
-            assert_eq!(
-                (status.code(), &Fault::from_status(&status).0.code),
-                (Grpc::Unavailable, &entry.code)
-            );
+            assert_eq!(status.code(), Grpc::Unavailable);
+            assert_eq!(Fault::from_status(&status).0.code, entry.code);
         }
     }
 
     #[test]
-    fn the_code_of_a_newer_peer_passes() {
+    fn an_unknown_code_survives_conversion_to_a_status() {
         let fault = Fault::new(Code::parse("FROM_THE_FUTURE"), "new");
         assert_eq!(
             Fault::from_status(&fault.to_status(None)).0.to_string(),

@@ -20,7 +20,7 @@ pub enum Subject {
     Node(NodeId),
 }
 
-/// What a certificate says about the machine that shows it.
+/// The identity of the machine that presents a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub subject: Subject,
@@ -39,6 +39,7 @@ impl Holder {
     }
 
     /// Whether the agent with this nonce may use the certificate.
+    // RENAME: is_valid_for_nonce
     pub fn fits(&self, nonce: &str) -> bool {
         self.installation
             .is_none_or(|own| own == Digest::of(nonce.as_bytes()))
@@ -81,7 +82,7 @@ impl FromStr for Subject {
     }
 }
 
-/// In place of the number of machines that may join with a token: any number of nodes.
+/// The use count of a join token that admits any number of nodes.
 pub const UNLIMITED_USES: u32 = u32::MAX;
 
 word_enum! {
@@ -93,8 +94,10 @@ word_enum! {
 }
 
 pub const DAY_MS: u64 = 86_400_000;
+/// How long before its expiry a certificate causes a warning, at most.
+const EXPIRY_NOTICE_MS: u64 = 30 * DAY_MS;
 
-/// The time in which a certificate or token counts.
+/// The validity period of a certificate or token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Validity {
     pub from: Timestamp,
@@ -106,22 +109,22 @@ impl Validity {
         self.until.since(self.from)
     }
 
-    /// Whether to warn: less than `notice_ms` is left, and less than a third. What renews itself does so after a half.
+    /// Whether to warn: less than `notice_ms` is left, and less than a third of the period.
+    /// Automatic renewal begins after half of the period, so it comes before any warning.
+    // RENAME: expires_soon
     pub fn is_ending(self, now: Timestamp, notice_ms: u64) -> bool {
         self.until.since(now) < notice_ms.min(self.length_ms() / 3)
     }
 
     /// "expires at …" or "expired at …".
+    // RENAME: describe_expiry
     pub fn ending(self, now: Timestamp) -> String {
-        format!(
-            "{} at {}",
-            if now > self.until {
-                "expired"
-            } else {
-                "expires"
-            },
-            self.until
-        )
+        let verb = if now > self.until {
+            "expired"
+        } else {
+            "expires"
+        };
+        format!("{verb} at {}", self.until)
     }
 }
 
@@ -135,6 +138,7 @@ pub struct CertificateReport {
 
 impl CertificateReport {
     /// The report in the fields of a message; `None` if the sender has no certificate or is of an older version.
+    // RENAME: from_fields
     pub fn read(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
         let validity = Validity {
             from: Timestamp(from_ms),
@@ -151,7 +155,7 @@ impl CertificateReport {
                 Code::RENEWAL_FAILED,
                 format!("{}, and its renewal fails: {why}", ending()),
             ),
-            None if self.validity.is_ending(now, 30 * DAY_MS) => {
+            None if self.validity.is_ending(now, EXPIRY_NOTICE_MS) => {
                 (Code::CERTIFICATE_EXPIRING, ending())
             }
             None => return None,

@@ -6,6 +6,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 
+const PREFIX: &str = "sha256:";
+const TEXT_LEN: usize = PREFIX.len() + 64;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
@@ -24,9 +27,9 @@ impl Digest {
         hex::encode(self.0)
     }
 
-    /// Lends the digest as text, without an allocation, because hashing each audit record needs one.
+    /// Calls `read` with the text form. This avoids an allocation for each audit record's hash.
     fn with_text<R>(&self, read: impl FnOnce(&str) -> R) -> R {
-        let mut text = [0; WRITTEN];
+        let mut text = [0; TEXT_LEN];
         text[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
         // Cannot fail, because the buffer has the right length.
         let _fits = hex::encode_to_slice(self.0, &mut text[PREFIX.len()..]);
@@ -39,9 +42,6 @@ impl fmt::Debug for Digest {
         self.with_text(|text| f.write_str(text))
     }
 }
-
-const PREFIX: &str = "sha256:";
-const WRITTEN: usize = PREFIX.len() + 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a sha256 digest")]

@@ -1,4 +1,4 @@
-//! Names: of plugins, nodes and groups, valid by construction.
+//! Names of plugins, nodes and groups. Each type validates its text when it is parsed.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -61,7 +61,10 @@ pub const BUNDLED: &[(&str, (u16, u16))] = &[
 ];
 
 /// Names of plugins that come with this version are always reserved. Older versions are hardly in use any more.
-const OLDEST: (u16, u16) = (2, 8);
+const OLDEST_COMMON_KONG: (u16, u16) = (2, 8);
+
+const MAX_PLUGIN_NAME_LEN: usize = 64;
+const MAX_NODE_OR_GROUP_LEN: usize = 128;
 
 /// Whether the plugin comes with any version of Kong.
 pub fn is_bundled(name: &str) -> bool {
@@ -69,6 +72,7 @@ pub fn is_bundled(name: &str) -> bool {
 }
 
 /// Whether the plugin comes with Kong `version` (major and minor number).
+// RENAME: is_bundled_in
 pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
     BUNDLED
         .iter()
@@ -76,24 +80,25 @@ pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
 }
 
 /// Quoted and cut, so that a hostile name cannot break a terminal or a log line.
-fn shown(s: &str) -> String {
-    format!("{:?}", s.chars().take(80).collect::<String>())
+fn quote(text: &str) -> String {
+    format!("{:?}", text.chars().take(80).collect::<String>())
 }
 
-fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), Fault> {
-    let fits = !s.is_empty()
-        && s.len() <= max
-        && s.as_bytes()[0].is_ascii_alphanumeric()
-        && s.bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_' || extra.contains(&b));
-    if fits {
+fn check_syntax(text: &str, what: &str, max: usize, extra_chars: &[u8]) -> Result<(), Fault> {
+    let is_valid = !text.is_empty()
+        && text.len() <= max
+        && text.as_bytes()[0].is_ascii_alphanumeric()
+        && text.bytes().all(|b| {
+            b.is_ascii_alphanumeric() || b == b'-' || b == b'_' || extra_chars.contains(&b)
+        });
+    if is_valid {
         return Ok(());
     }
     Err(Fault::new(
         Code::NAME_INVALID,
         format!(
             "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, beginning with a letter or digit",
-            shown(s)
+            quote(text)
         ),
     ))
 }
@@ -139,14 +144,14 @@ macro_rules! name_type {
 
         impl FromStr for $name {
             type Err = Fault;
-            fn from_str(s: &str) -> Result<Self, Fault> {
-                Self::parse(s)
+            fn from_str(text: &str) -> Result<Self, Fault> {
+                Self::parse(text)
             }
         }
 
         impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-                s.serialize_str(&self.0)
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
             }
         }
 
@@ -176,35 +181,35 @@ impl PluginName {
     /// `NAME_INVALID`; `NAME_RESERVED` for `bundled` and `off`, which mean something else in Kong's `plugins`;
     /// `PLUGIN_BUNDLED` for a plugin that comes with every Kong since 2.8. Names of plugins that came later can be used
     /// on older nodes.
-    pub fn parse(s: &str) -> Result<Self, Fault> {
-        check(s, "plugin name", 64, b"")?;
-        if matches!(s, "bundled" | "off") {
-            let message = format!("{} is a keyword of Kong's `plugins` directive", shown(s));
+    pub fn parse(text: &str) -> Result<Self, Fault> {
+        check_syntax(text, "plugin name", MAX_PLUGIN_NAME_LEN, b"")?;
+        if matches!(text, "bundled" | "off") {
+            let message = format!("{} is a keyword of Kong's `plugins` directive", quote(text));
             return Err(Fault::new(Code::NAME_RESERVED, message));
         }
-        if comes_with(s, OLDEST) {
-            let message = format!("{s} is a plugin that comes with Kong");
+        if comes_with(text, OLDEST_COMMON_KONG) {
+            let message = format!("{text} is a plugin that comes with Kong");
             return Err(Fault::new(Code::PLUGIN_BUNDLED, message));
         }
-        Ok(Self(s.into()))
+        Ok(Self(text.into()))
     }
 }
 
 impl NodeId {
     /// # Errors
     /// `NAME_INVALID`.
-    pub fn parse(s: &str) -> Result<Self, Fault> {
-        check(s, "node id", 128, b".")?;
-        Ok(Self(s.into()))
+    pub fn parse(text: &str) -> Result<Self, Fault> {
+        check_syntax(text, "node id", MAX_NODE_OR_GROUP_LEN, b".")?;
+        Ok(Self(text.into()))
     }
 }
 
 impl GroupName {
     /// # Errors
     /// `NAME_INVALID`.
-    pub fn parse(s: &str) -> Result<Self, Fault> {
-        check(s, "group name", 128, b".")?;
-        Ok(Self(s.into()))
+    pub fn parse(text: &str) -> Result<Self, Fault> {
+        check_syntax(text, "group name", MAX_NODE_OR_GROUP_LEN, b".")?;
+        Ok(Self(text.into()))
     }
 }
 
@@ -213,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_are_refused() {
+    fn invalid_reserved_and_bundled_plugin_names_are_rejected() {
         for (name, code) in [
             ("", "NAME_INVALID"),
             (&"a".repeat(65), "NAME_INVALID"),
@@ -239,6 +244,10 @@ mod tests {
                 "{name:?}"
             );
         }
+    }
+
+    #[test]
+    fn unusual_but_valid_plugin_names_are_accepted() {
         for name in [
             "orion2GeoJSON",
             "1claw",
@@ -253,7 +262,7 @@ mod tests {
 
     #[test]
     fn what_comes_with_kong_depends_on_its_version() {
-        let known = |version| {
+        let count_bundled = |version| {
             BUNDLED
                 .iter()
                 .filter(|(name, _)| comes_with(name, version))
@@ -266,7 +275,7 @@ mod tests {
             ((3, 6), 43),
             ((3, 9), 45),
         ] {
-            assert_eq!(known(version), count, "{version:?}");
+            assert_eq!(count_bundled(version), count, "{version:?}");
         }
         assert!(comes_with("redirect", (3, 9)));
         assert!(!comes_with("redirect", (3, 8)));

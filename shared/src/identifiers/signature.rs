@@ -1,7 +1,7 @@
 //! Signatures of releases, in the format of minisign.
 //!
-//! Signed is one line with the plugin's name and the digest of its files. So a signature fits whichever way the files get onto a
-//! node, and people can also make it with minisign itself.
+//! The signed text is one line with the plugin's name and the digest of its files. So a signature
+//! is valid for every install method, and users can also create it with minisign itself.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,7 @@ use crate::fault::Fault;
 use crate::name::PluginName;
 
 /// Most keys of a group, and most signatures of a release.
+// RENAME: MAX_KEYS_OR_SIGNATURES
 pub const MOST: usize = 16;
 
 /// The signed text.
@@ -24,6 +25,7 @@ pub fn statement(plugin: &PluginName, digest: &Digest) -> String {
 ///
 /// # Errors
 /// `SIGNATURE_KEY_INVALID`.
+// RENAME: parse_public_key
 pub fn public_key(text: &str) -> Result<String, Fault> {
     let key = text.trim().lines().next_back().unwrap_or_default().trim();
     match PublicKey::from_base64(key) {
@@ -36,7 +38,7 @@ pub fn public_key(text: &str) -> Result<String, Fault> {
     }
 }
 
-fn read(text: &str) -> Result<Signature, Fault> {
+fn parse_signature(text: &str) -> Result<Signature, Fault> {
     Signature::decode(text).map_err(|_| {
         Fault::new(
             Code::SIGNATURE_INVALID,
@@ -51,7 +53,7 @@ fn read(text: &str) -> Result<Signature, Fault> {
 /// # Errors
 /// `SIGNATURE_INVALID`.
 pub fn check_format(text: &str) -> Result<(), Fault> {
-    read(text).map(drop)
+    parse_signature(text).map(drop)
 }
 
 /// Checks, without any key, that a signature is meant for this release, if its comment says what it is for.
@@ -59,7 +61,7 @@ pub fn check_format(text: &str) -> Result<(), Fault> {
 /// # Errors
 /// `SIGNATURE_INVALID`.
 pub fn check_subject(text: &str, plugin: &PluginName, digest: &Digest) -> Result<(), Fault> {
-    let signature = read(text)?;
+    let signature = parse_signature(text)?;
     let comment = signature.trusted_comment();
     if comment.contains(" sha256:") && comment != statement(plugin, digest).trim() {
         let message = format!("the signature is for {comment}, not for {plugin} {digest}");
@@ -83,31 +85,34 @@ pub fn check<'a>(
         return Ok(());
     }
     let text = statement(plugin, digest);
-    let mut why = Fault::new(
+
+    // The most specific reason wins: a wrong signature, then an unknown key, then no signature.
+    let mut rejection = Fault::new(
         Code::SIGNATURE_MISSING,
         format!("{plugin} ({digest}) is not signed, but only signed plugins may be used here"),
     );
     for signature in signatures {
-        let signature = read(signature)?;
+        let signature = parse_signature(signature)?;
         for key in keys {
             let key = PublicKey::from_base64(key)
                 .map_err(|e| Fault::new(Code::SIGNATURE_KEY_INVALID, e.to_string()))?;
-            match key.verify(text.as_bytes(), &signature, false) {
+            let allow_legacy = false;
+            match key.verify(text.as_bytes(), &signature, allow_legacy) {
                 Ok(()) => return Ok(()),
-                Err(Error::UnexpectedKeyId) if why.code != Code::SIGNATURE_INVALID => {
+                Err(Error::UnexpectedKeyId) if rejection.code != Code::SIGNATURE_INVALID => {
                     let message =
                         format!("{plugin} is signed with a key that is not accepted here");
-                    why = Fault::new(Code::SIGNATURE_KEY_UNKNOWN, message);
+                    rejection = Fault::new(Code::SIGNATURE_KEY_UNKNOWN, message);
                 }
                 Err(Error::UnexpectedKeyId) => {}
                 Err(_) => {
                     let message = format!(
                         "the signature of {plugin} was made for other files or another plugin"
                     );
-                    why = Fault::new(Code::SIGNATURE_INVALID, message);
+                    rejection = Fault::new(Code::SIGNATURE_INVALID, message);
                 }
             }
         }
     }
-    Err(why.hint("sign it, then install it again: kctl plugin sign PATH --key FILE"))
+    Err(rejection.hint("sign it, then install it again: kctl plugin sign PATH --key FILE"))
 }

@@ -11,6 +11,7 @@ pub fn kong_numbers(version: &str) -> &str {
 }
 
 /// The major and minor number of a version of Kong.
+// RENAME: kong_major_minor
 pub fn kong_line(version: &str) -> Option<(u16, u16)> {
     let mut numbers = kong_numbers(version)
         .split('.')
@@ -23,30 +24,32 @@ pub fn kong_line(version: &str) -> Option<(u16, u16)> {
 ///
 /// `1.2.0` and `1.2.0-1` differ by the revision only; `1.2.0-rc.1` and `1.2.0-rc.1-2` are before both.
 pub fn compare(a: &str, b: &str) -> Option<Ordering> {
-    let a = Parts::of(a)?;
-    let b = Parts::of(b)?;
-    let most = a.numbers.len().max(b.numbers.len());
-    let at = |numbers: &[u64], n: usize| numbers.get(n).copied().unwrap_or(0);
-    let numbers = (0..most)
-        .map(|n| at(&a.numbers, n).cmp(&at(&b.numbers, n)))
-        .find(|o| o.is_ne());
-    let numbers = numbers.unwrap_or(Ordering::Equal);
+    let a = ParsedVersion::parse(a)?;
+    let b = ParsedVersion::parse(b)?;
     Some(
-        numbers
-            .then_with(|| pre(a.pre, b.pre))
+        compare_numbers(&a.numbers, &b.numbers)
+            .then_with(|| compare_prereleases(a.prerelease, b.prerelease))
             .then(a.revision.cmp(&b.revision)),
     )
 }
 
-struct Parts<'a> {
+/// Missing numbers count as 0, so `1.2` equals `1.2.0`.
+fn compare_numbers(a: &[u64], b: &[u64]) -> Ordering {
+    (0..a.len().max(b.len()))
+        .map(|i| a.get(i).unwrap_or(&0).cmp(b.get(i).unwrap_or(&0)))
+        .find(|order| order.is_ne())
+        .unwrap_or(Ordering::Equal)
+}
+
+struct ParsedVersion<'a> {
     numbers: Vec<u64>,
     /// The pre-release part, e.g. `rc.1`.
-    pre: Option<&'a str>,
+    prerelease: Option<&'a str>,
     revision: u64,
 }
 
-impl<'a> Parts<'a> {
-    fn of(version: &'a str) -> Option<Self> {
+impl<'a> ParsedVersion<'a> {
+    fn parse(version: &'a str) -> Option<Self> {
         let version = version.strip_prefix('v').unwrap_or(version);
         if version.starts_with("0.0.0-") {
             return None;
@@ -62,22 +65,24 @@ impl<'a> Parts<'a> {
         let Some(rest) = rest else {
             return Some(Self {
                 numbers,
-                pre: None,
+                prerelease: None,
                 revision: 0,
             });
         };
-        let (pre, last) = rest
+
+        // The part after the last `-` is a revision only if it is a number.
+        let (prerelease, last) = rest
             .rsplit_once('-')
-            .map_or((None, rest), |(pre, last)| (Some(pre), last));
+            .map_or((None, rest), |(prerelease, last)| (Some(prerelease), last));
         Some(match last.parse() {
             Ok(revision) => Self {
                 numbers,
-                pre,
+                prerelease,
                 revision,
             },
             Err(_) => Self {
                 numbers,
-                pre: Some(rest),
+                prerelease: Some(rest),
                 revision: 0,
             },
         })
@@ -85,15 +90,30 @@ impl<'a> Parts<'a> {
 }
 
 /// Compares pre-release parts like SemVer: identifier by identifier, numbers before words, fewer before more.
-fn pre(a: Option<&str>, b: Option<&str>) -> Ordering {
-    let (Some(a), Some(b)) = (a, b) else {
-        return b.is_some().cmp(&a.is_some());
-    };
-    let key = |part: &str| match part.parse::<u64>() {
-        Ok(number) => (0, number, String::new()),
-        Err(_) => (1, 0, part.to_owned()),
-    };
-    a.split('.').map(key).cmp(b.split('.').map(key))
+fn compare_prereleases(a: Option<&str>, b: Option<&str>) -> Ordering {
+    match (a, b) {
+        (Some(a), Some(b)) => a
+            .split('.')
+            .map(Identifier::parse)
+            .cmp(b.split('.').map(Identifier::parse)),
+        // A pre-release comes before its release.
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+        (None, None) => Ordering::Equal,
+    }
+}
+
+/// One dot-separated part of a pre-release. The derived order puts numbers before words.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Identifier<'a> {
+    Number(u64),
+    Word(&'a str),
+}
+
+impl<'a> Identifier<'a> {
+    fn parse(text: &'a str) -> Self {
+        text.parse().map_or(Self::Word(text), Self::Number)
+    }
 }
 
 #[cfg(test)]
@@ -101,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_in_this_order() {
+    fn versions_sort_by_semver_then_revision() {
         let order = [
             "0.9",
             "1.0.0-alpha",
@@ -126,9 +146,13 @@ mod tests {
             }
         }
         assert_eq!(compare("1.2", "1.2.0+build"), Some(Ordering::Equal));
-        for odd in ["scm", "", "1.x", "0.0.0-ab12cd34", "scm-1"] {
-            assert_eq!(compare(odd, "1.0.0"), None, "{odd}");
-            assert_eq!(compare("1.0.0", odd), None, "{odd}");
+    }
+
+    #[test]
+    fn non_numeric_and_generated_versions_are_not_comparable() {
+        for version in ["scm", "", "1.x", "0.0.0-ab12cd34", "scm-1"] {
+            assert_eq!(compare(version, "1.0.0"), None, "{version}");
+            assert_eq!(compare("1.0.0", version), None, "{version}");
         }
     }
 }

@@ -1,4 +1,8 @@
 //! Lists the problems of a cluster, worst first. `kctl status`, `kctl doctor` and the dashboard all show this list.
+//!
+//! [`found`] collects one item for each problem of each node. [`list`] then hides consequences of
+//! other problems, and merges the nodes that share a problem into one entry. The plugins that kctl
+//! does not manage are listed separately, as [`UnmanagedPlugin`]s.
 
 mod find;
 mod remedy;
@@ -13,12 +17,14 @@ pub use find::{found, members};
 pub use remedy::group_flag;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
+// RENAME: UNDO_SEPARATOR
 pub const UNDO: &str = "; to undo the change: ";
 
 /// One problem, of a node or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttentionItem {
     /// Something does not work, or will not after the next restart.
+    // RENAME: is_error
     pub grave: bool,
     pub code: Code,
     pub node: Option<String>,
@@ -31,9 +37,25 @@ pub struct AttentionItem {
 }
 
 impl AttentionItem {
-    /// Sorts errors before warnings. The database comes first, because nothing can be mended without it.
-    fn rank(&self) -> impl Ord + use<> {
+    /// Sorts errors before warnings. A database outage comes first, because it blocks every fix.
+    fn sort_key(&self) -> impl Ord + use<> {
         (self.code != Code::DATABASE_UNREACHABLE, !self.grave)
+    }
+
+    fn to_view(&self, nodes: Vec<&str>) -> AttentionView {
+        let severity = if self.grave {
+            Severity::Error
+        } else {
+            Severity::Warning
+        };
+        AttentionView {
+            severity: severity.into(),
+            code: self.code.to_string(),
+            subject: self.subject.clone().unwrap_or_default(),
+            message: self.message.clone(),
+            fix: self.remedy.on(nodes.iter().copied()),
+            nodes: nodes.into_iter().map(str::to_owned).collect(),
+        }
     }
 }
 
@@ -46,6 +68,7 @@ word_enum! {
 
 impl AttentionView {
     /// See [`AttentionItem::grave`].
+    // RENAME: is_error
     pub fn is_grave(&self) -> bool {
         self.severity == Severity::Error
     }
@@ -60,17 +83,19 @@ pub struct Remedy {
 }
 
 impl Remedy {
+    /// The full text of the fix for these nodes.
+    // RENAME: text_for
     pub fn on<'a>(&'a self, nodes: impl IntoIterator<Item = &'a str>) -> String {
-        let nodes = nodes.into_iter().filter(|_| self.names_nodes);
-        std::iter::once(self.text.as_str())
-            .chain(nodes)
-            .collect::<Vec<_>>()
-            .join(" ")
+        let mut words = vec![self.text.as_str()];
+        if self.names_nodes {
+            words.extend(nodes);
+        }
+        words.join(" ")
     }
 }
 
 /// (consequence, cause): a consequence is not listed for a node whose cause is.
-const FOLLOWS: &[(Code, Code)] = &[
+const CONSEQUENCES: &[(Code, Code)] = &[
     (Code::STALE_ITERATOR, Code::IN_USE_NOT_ENABLED),
     (Code::NOT_READY, Code::KONG_DOWN),
     (Code::NOT_READY, Code::KONG_STOPPED),
@@ -79,58 +104,55 @@ const FOLLOWS: &[(Code, Code)] = &[
 
 /// Everything that [`found`] finds, with nodes that have the same problem grouped.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
-    let all = found(view);
-    let codes: BTreeSet<(Option<&str>, &Code)> =
-        all.iter().map(|t| (t.node.as_deref(), &t.code)).collect();
-    let follows = |t: &AttentionItem| {
-        let mut causes = FOLLOWS.iter().filter(|(code, _)| *code == t.code);
-        causes.any(|(_, cause)| codes.contains(&(t.node.as_deref(), cause)))
-    };
+    let items = found(view);
+    let codes_by_node = items
+        .iter()
+        .map(|item| (item.node.as_deref(), &item.code))
+        .collect();
+
     let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
-    let mut places = BTreeMap::new();
-    for trouble in all.iter().filter(|t| !follows(t)) {
-        let same = (
-            &trouble.code,
-            &trouble.subject,
-            &trouble.message,
-            &trouble.remedy,
-        );
-        let place = *places.entry(same).or_insert_with(|| {
-            groups.push((trouble, Vec::new()));
+    let mut index_by_problem = BTreeMap::new();
+    for item in &items {
+        if is_consequence(item, &codes_by_node) {
+            continue;
+        }
+        let problem = (&item.code, &item.subject, &item.message, &item.remedy);
+        let index = *index_by_problem.entry(problem).or_insert_with(|| {
+            groups.push((item, Vec::new()));
             groups.len() - 1
         });
-        groups[place].1.extend(trouble.node.as_deref());
+        let (_, nodes) = &mut groups[index];
+        nodes.extend(item.node.as_deref());
     }
-    // The list is already sorted by severity. Within that, problems of more nodes come first.
-    groups.sort_by_key(|(trouble, nodes)| (trouble.rank(), std::cmp::Reverse(nodes.len())));
-    let view = |(trouble, nodes): (&AttentionItem, Vec<&str>)| AttentionView {
-        severity: if trouble.grave {
-            Severity::Error
-        } else {
-            Severity::Warning
-        }
-        .into(),
-        code: trouble.code.to_string(),
-        subject: trouble.subject.clone().unwrap_or_default(),
-        message: trouble.message.clone(),
-        fix: trouble.remedy.on(nodes.iter().copied()),
-        nodes: nodes.into_iter().map(str::to_owned).collect(),
-    };
-    groups.into_iter().map(view).collect()
+
+    // Within one severity, problems of more nodes come first.
+    groups.sort_by_key(|(item, nodes)| (item.sort_key(), std::cmp::Reverse(nodes.len())));
+    groups
+        .into_iter()
+        .map(|(item, nodes)| item.to_view(nodes))
+        .collect()
+}
+
+/// Whether the item's node also has a problem that causes this one.
+fn is_consequence(item: &AttentionItem, codes_by_node: &BTreeSet<(Option<&str>, &Code)>) -> bool {
+    CONSEQUENCES.iter().any(|(consequence, cause)| {
+        *consequence == item.code && codes_by_node.contains(&(item.node.as_deref(), cause))
+    })
 }
 
 /// How many nodes a sentence names at most.
-const NODES_NAMED: usize = 12;
+const MAX_NAMED_NODES: usize = 12;
 
 /// Joins names as `a, b, c`; of a long list only the first ones and the number of others.
+// RENAME: join_names
 pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
     let named = nodes
         .iter()
-        .take(NODES_NAMED)
+        .take(MAX_NAMED_NODES)
         .map(AsRef::as_ref)
         .collect::<Vec<_>>()
         .join(", ");
-    match nodes.len().saturating_sub(NODES_NAMED) {
+    match nodes.len().saturating_sub(MAX_NAMED_NODES) {
         0 => named,
         more => format!("{named} and {more} more"),
     }
@@ -154,11 +176,13 @@ pub struct UnmanagedPlugin<'a> {
 }
 
 impl UnmanagedPlugin<'_> {
+    // RENAME: node_names
     pub fn places(&self) -> String {
         names(&self.nodes)
     }
 
     /// The command with which kctl adopts it.
+    // RENAME: adopt_command
     pub fn adopt(&self) -> String {
         format!(
             "kctl node adopt {} {}",
@@ -169,30 +193,34 @@ impl UnmanagedPlugin<'_> {
 }
 
 /// Lua plugins on the nodes that kctl does not manage, by name.
+// RENAME: unmanaged_lua_plugins
 pub fn by_hand(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
-    unmanaged(view, |found| found.method.is_empty() && !found.external)
+    collect_unmanaged(view, |found| found.method.is_empty() && !found.external)
 }
 
 /// Plugins that plugin servers run, by name. kctl cannot adopt them.
+// RENAME: external_plugins
 pub fn external(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
-    unmanaged(view, |found| found.external)
+    collect_unmanaged(view, |found| found.external)
 }
 
-fn unmanaged(view: &StatusView, which: fn(&FoundPluginView) -> bool) -> Vec<UnmanagedPlugin<'_>> {
-    let mut all: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
+fn collect_unmanaged(
+    view: &StatusView,
+    is_wanted: fn(&FoundPluginView) -> bool,
+) -> Vec<UnmanagedPlugin<'_>> {
+    let mut by_name: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
     for node in &view.nodes {
-        for found in node.found.iter().filter(|found| which(found)) {
-            let none = UnmanagedPlugin {
+        for found in node.found.iter().filter(|found| is_wanted(found)) {
+            let plugin = by_name.entry(&found.name).or_insert(UnmanagedPlugin {
                 name: &found.name,
                 ..UnmanagedPlugin::default()
-            };
-            let plugin = all.entry(&found.name).or_insert(none);
-            plugin
-                .versions
-                .extend(Some(found.version.as_str()).filter(|v| !v.is_empty()));
+            });
+            if !found.version.is_empty() {
+                plugin.versions.insert(&found.version);
+            }
             plugin.nodes.push(&node.id);
             plugin.loaded += usize::from(found.loaded);
         }
     }
-    all.into_values().collect()
+    by_name.into_values().collect()
 }

@@ -1,4 +1,5 @@
-//! What clients got during an operation, and what a failed one left behind, as the terminal and the dashboard say it.
+//! Describes how an operation affected traffic, for the terminal and the dashboard: a table that
+//! compares the old release with the new one, and the summary of a rollback.
 
 use crate::codes::Code;
 use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
@@ -11,8 +12,9 @@ pub const COLUMNS: [&str; 7] = [
 /// Stands for a figure that is not measured.
 const UNKNOWN: &str = "?";
 
-/// The former release or the new one.
+/// One row of the table: the traffic of the old release, or of the new one.
 #[derive(Debug)]
+// RENAME: TrafficRow
 pub struct Side<'a> {
     /// Such as `old 0.1.0`.
     pub title: String,
@@ -21,27 +23,22 @@ pub struct Side<'a> {
 }
 
 /// The former release, then the new one. Empty until a node runs the new one.
+// RENAME: traffic_rows
 pub fn sides(operation: &OperationView) -> Vec<Side<'_>> {
     let (Some(old), Some(new)) = (&operation.old_traffic, &operation.new_traffic) else {
         return Vec::new();
     };
-    let former = match operation.previous_version.as_str() {
+    let old_title = match operation.previous_version.as_str() {
         "" => "without it".to_owned(),
         version => format!("old {version}"),
     };
     vec![
-        side(former, old),
-        side(format!("new {}", operation.version), new),
+        build_row(old_title, old),
+        build_row(format!("new {}", operation.version), new),
     ]
 }
 
-fn side(title: String, traffic: &TrafficView) -> Side<'_> {
-    let share = |count: u64| match (count, traffic.answers) {
-        (_, 0) if traffic.requests == 0 => "-".to_owned(),
-        (_, 0) => UNKNOWN.to_owned(),
-        (0, _) => "0 %".to_owned(),
-        (count, answers) => format!("{:.1} %", 100.0 * count as f64 / answers as f64),
-    };
+fn build_row(title: String, traffic: &TrafficView) -> Side<'_> {
     let figures = [
         if traffic.nodes == 0 {
             "before".to_owned()
@@ -49,8 +46,8 @@ fn side(title: String, traffic: &TrafficView) -> Side<'_> {
             traffic.nodes.to_string()
         },
         traffic.requests.to_string(),
-        share(traffic.client_errors),
-        share(traffic.server_errors),
+        format_share(traffic.client_errors, traffic),
+        format_share(traffic.server_errors, traffic),
         if traffic.requests == 0 {
             "-".to_owned()
         } else {
@@ -66,7 +63,18 @@ fn side(title: String, traffic: &TrafficView) -> Side<'_> {
     }
 }
 
-/// An estimated time of a request.
+/// Formats `count` as a percentage of the responses whose status is known.
+fn format_share(count: u64, traffic: &TrafficView) -> String {
+    match (count, traffic.answers) {
+        (_, 0) if traffic.requests == 0 => "-".to_owned(),
+        (_, 0) => UNKNOWN.to_owned(),
+        (0, _) => "0 %".to_owned(),
+        (count, answers) => format!("{:.1} %", 100.0 * count as f64 / answers as f64),
+    }
+}
+
+/// Formats the latency of a request. It is rounded, because it is only an estimate.
+// RENAME: format_latency
 pub fn duration(ms: u64) -> String {
     match ms {
         0..10 => "under 10 ms".to_owned(),
@@ -76,36 +84,45 @@ pub fn duration(ms: u64) -> String {
 }
 
 /// The first line about an install or upgrade that has rolled back: what runs now, and what clients got meanwhile.
+// RENAME: describe_rollback
 pub fn rolled_back(operation: &OperationView) -> Option<String> {
-    if operation.kind == OperationKind::Remove
-        || !matches!(
-            Phase::parse(&operation.phase),
-            Some(Phase::Failed | Phase::Aborted)
-        )
+    let is_unsuccessful = matches!(
+        Phase::parse(&operation.phase),
+        Some(Phase::Failed | Phase::Aborted)
+    );
+    if operation.kind == OperationKind::Remove || !is_unsuccessful || !is_fully_restored(operation)
     {
         return None;
     }
-    let restores = || operation.steps_of(StepKind::Restore);
-    let is_restored = operation
-        .error
-        .as_ref()
-        .is_none_or(|error| error.code != Code::RESTORED)
-        && operation.refused.is_empty()
-        && restores()
-            .flat_map(|step| &step.nodes)
-            .all(|node| node.status == NodeResult::Verified);
 
     let plugin = operation.plugins.join(" ");
-    let runs = match operation.previous_version.as_str() {
+    let current_state = match operation.previous_version.as_str() {
         "" => format!("kctl runs {plugin} on no node"),
         version => format!("the nodes run {plugin} {version}"),
     };
-    let harm = restores()
-        .any(|step| !operation.checked.is_empty() && step.summary.ends_with(&operation.checked));
-    let harm = if harm {
+    let rollback_reports_harm = !operation.checked.is_empty()
+        && operation
+            .steps_of(StepKind::Restore)
+            .any(|step| step.summary.ends_with(&operation.checked));
+    let harm = if rollback_reports_harm {
         format!(" Meanwhile: {}.", operation.checked)
     } else {
         String::new()
     };
-    is_restored.then(|| format!("Rolled back, everything is as before: {runs}.{harm}"))
+    Some(format!(
+        "Rolled back, everything is as before: {current_state}.{harm}"
+    ))
+}
+
+/// Whether every node and every configuration is as before the operation.
+fn is_fully_restored(operation: &OperationView) -> bool {
+    let ended_by_cluster_restore = operation
+        .error
+        .as_ref()
+        .is_some_and(|error| error.code == Code::RESTORED);
+    let all_nodes_verified = operation
+        .steps_of(StepKind::Restore)
+        .flat_map(|step| &step.nodes)
+        .all(|node| node.status == NodeResult::Verified);
+    !ended_by_cluster_restore && operation.refused.is_empty() && all_nodes_verified
 }

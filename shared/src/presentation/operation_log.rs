@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::proto::v1::{OperationView, StepView};
 
 /// One event.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Line {
     #[serde(with = "crate::time::rfc3339")]
     pub at: Option<Timestamp>,
@@ -20,84 +20,93 @@ pub struct Line {
 }
 
 /// The events of one operation, or of all operations of a batch.
+// RENAME: collect_lines
 pub fn of(views: &[OperationView]) -> Vec<Line> {
-    let mut lines: Vec<_> = views
-        .iter()
-        .flat_map(|view| lines(view, views.len() > 1))
-        .collect();
+    let is_batch = views.len() > 1;
+    let mut lines = Vec::new();
+    for view in views {
+        lines.push(start_line(view));
+        for step in &view.steps {
+            let title = if is_batch {
+                format!("{} {}", view.plugins.join(","), title(step))
+            } else {
+                title(step)
+            };
+            lines.extend(step_lines(step, &title));
+        }
+        lines.extend(view.notes.iter().map(|note| Line {
+            at: note.created_at,
+            node: note.node.clone(),
+            what: note.verb.clone(),
+            message: note.reason.clone(),
+            ..Line::default()
+        }));
+        if view.finished_at.is_some() {
+            lines.push(end_line(view));
+        }
+    }
+
     // The sort is stable: events of the same moment keep the order of the steps.
-    lines.sort_by_key(|l| l.at.map(|t| (t.seconds, t.nanos)));
+    lines.sort_by_key(|line| line.at.map(|time| (time.seconds, time.nanos)));
     lines
 }
 
-/// The events of an operation. With `named`, each step names its plugin.
-fn lines(view: &OperationView, named: bool) -> Vec<Line> {
-    let line =
-        |at: Option<Timestamp>, step: &str, node: &str, what: &str, code: &str, message: &str| {
-            Line {
-                at,
-                node: node.into(),
-                step: step.into(),
-                what: what.into(),
-                code: code.into(),
-                message: message.into(),
-            }
-        };
+fn start_line(view: &OperationView) -> Line {
+    let request = format!("{} {} {}", view.kind, view.plugins.join(","), view.version);
+    Line {
+        at: view.created_at,
+        what: request.trim().into(),
+        message: view.reason.clone(),
+        ..Line::default()
+    }
+}
 
-    let what = format!("{} {} {}", view.kind, view.plugins.join(","), view.version);
-    let mut lines = vec![line(view.created_at, "", "", what.trim(), "", &view.reason)];
+fn end_line(view: &OperationView) -> Line {
+    let error = view.error.clone().unwrap_or_default();
+    Line {
+        at: view.finished_at,
+        what: view.phase.clone(),
+        code: error.code,
+        message: error.message,
+        ..Line::default()
+    }
+}
 
-    for step in &view.steps {
-        let title = if named {
-            format!("{} {}", view.plugins.join(","), title(step))
-        } else {
-            title(step)
-        };
-        let of_nodes = step.nodes.iter().flat_map(|node| {
-            [
-                line(node.started_at, &title, &node.node, "begins", "", ""),
-                line(
-                    node.finished_at,
-                    &title,
-                    &node.node,
-                    &node.status,
-                    &node.code,
-                    &node.message,
-                ),
-            ]
+/// The start and the end of the step on each node, then the end of the whole step.
+fn step_lines(step: &StepView, title: &str) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for node in &step.nodes {
+        lines.push(Line {
+            at: node.started_at,
+            node: node.node.clone(),
+            step: title.into(),
+            what: "begins".into(),
+            ..Line::default()
         });
-        let end = line(
-            step.finished_at,
-            &title,
-            "",
-            &step.phase.to_lowercase(),
-            "",
-            &step.summary,
-        );
-        lines.extend(of_nodes.chain([end]).filter(|line| line.at.is_some()));
+        lines.push(Line {
+            at: node.finished_at,
+            node: node.node.clone(),
+            step: title.into(),
+            what: node.status.clone(),
+            code: node.code.clone(),
+            message: node.message.clone(),
+        });
     }
+    lines.push(Line {
+        at: step.finished_at,
+        step: title.into(),
+        what: step.phase.to_lowercase(),
+        message: step.summary.clone(),
+        ..Line::default()
+    });
 
-    for note in &view.notes {
-        lines.push(line(
-            note.created_at,
-            "",
-            &note.node,
-            &note.verb,
-            "",
-            &note.reason,
-        ));
-    }
-    if view.finished_at.is_some() {
-        let (code, message) = view
-            .error
-            .as_ref()
-            .map_or(("", ""), |e| (e.code.as_str(), e.message.as_str()));
-        lines.push(line(view.finished_at, "", "", &view.phase, code, message));
-    }
+    // An event without a time has not happened yet.
+    lines.retain(|line| line.at.is_some());
     lines
 }
 
-/// "enable wave 2".
+/// The title of a step, such as "enable wave 2".
+// RENAME: step_title
 pub fn title(step: &StepView) -> String {
     if step.wave > 0 {
         format!("{} wave {}", step.name, step.wave)

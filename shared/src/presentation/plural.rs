@@ -1,6 +1,7 @@
 //! Makes nouns and verbs agree with a number. Every text that counts something uses this.
 //!
-//! A text that `apply` writes must not change within a [feature level](crate::level), so neither may the result for its words.
+//! The replicated state machine stores some of these texts, and all members must store the same.
+//! So the result for its words must not change within a [feature level](crate::level).
 
 use std::fmt::Display;
 
@@ -11,19 +12,19 @@ pub fn count(number: impl Display, singular: &str) -> String {
 
 /// The noun without its number.
 pub fn noun(number: impl Display, singular: &str) -> String {
-    let consonant_y = singular
-        .strip_suffix('y')
-        .filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u']));
-    match consonant_y {
-        _ if is_one(number) => singular.to_owned(),
-        Some(stem) => format!("{stem}ies"),
-        None if ["s", "x", "ch", "sh"]
-            .iter()
-            .any(|end| singular.ends_with(end)) =>
-        {
-            format!("{singular}es")
-        }
-        None => format!("{singular}s"),
+    if is_one(number) {
+        singular.to_owned()
+    } else if let Some(stem) = singular.strip_suffix('y')
+        && !stem.ends_with(['a', 'e', 'o', 'u'])
+    {
+        format!("{stem}ies")
+    } else if ["s", "x", "ch", "sh"]
+        .iter()
+        .any(|end| singular.ends_with(end))
+    {
+        format!("{singular}es")
+    } else {
+        format!("{singular}s")
     }
 }
 
@@ -58,10 +59,8 @@ mod tests {
             ("batch", "batches"),
         ] {
             assert_eq!(count(1, one), format!("1 {one}"));
-            assert_eq!(
-                [count(0, one), count(21, one)],
-                [format!("0 {many}"), format!("21 {many}")]
-            );
+            assert_eq!(count(0, one), format!("0 {many}"));
+            assert_eq!(count(21, one), format!("21 {many}"));
         }
     }
 
@@ -74,10 +73,9 @@ mod tests {
             ("runs", "run"),
             ("tries", "try"),
         ] {
-            assert_eq!(
-                [verb(1, many), verb(0, many), verb(2, many)],
-                [one, many, many]
-            );
+            assert_eq!(verb(1, many), one);
+            assert_eq!(verb(0, many), many);
+            assert_eq!(verb(2, many), many);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Describes what removing a plugin would do: its uses and the three steps.
+//! Describes what removing a plugin would do: where it is used, and the steps detach, disable and
+//! purge. Each use is an *entity*, that is, one plugin configuration in Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,11 +8,14 @@ use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
 
 /// How many uses of the plugin are listed by name; the rest are counted.
-const NAMED: usize = 10;
+const MAX_NAMED_USES: usize = 10;
+/// Starts a line that is aligned with the description of a step.
+const INDENTED_LINE: &str = "\n             ";
 
 /// The plan of a removal, which the user sees before confirming it.
-pub fn plan(found: &RemovePreview) -> String {
-    let preview = &without_repetitions(found);
+// RENAME: describe_removal
+pub fn plan(full_preview: &RemovePreview) -> String {
+    let preview = &deduplicate(full_preview);
     let RemovePreview {
         plugin,
         version,
@@ -21,64 +25,79 @@ pub fn plan(found: &RemovePreview) -> String {
     } = preview;
     let nodes = plural::count(nodes, "node");
     let files = plural::count(files, "file");
-    let in_files = preview.entities.iter().any(|e| !e.declared_in.is_empty());
-    let theirs = found
-        .entities
-        .iter()
-        .filter(|e| !e.declared_in.is_empty() && !e.managed && !e.from_ingress);
-    let theirs: Vec<String> = theirs.map(declared).collect();
-    let objects = kubernetes_objects(&found.entities);
-
-    let detach = match (&preview.unknown, preview.references) {
-        (None, 1..) if !objects.is_empty() => format!(
-            "wait until the ingress controller no longer configures it. Delete its objects:\n             {}",
-            [objects, theirs].concat().join("\n             ")
-        ),
-        (None, 1..) if !theirs.is_empty() => format!(
-            "wait until it is in no declarative configuration. Remove it from:\n             {}",
-            theirs.join("\n             ")
-        ),
-        (None, count @ 1..) if in_files => {
-            let what = plural::count(count, "plugin configuration");
-            format!(
-                "delete {what} from the declarative files: {} it",
-                losers(preview)
-            )
-        }
-        (Some(why), _) if why.code == Code::NO_ADMIN_API.as_str() => {
-            "delete nothing: its configurations must be gone from the control plane already"
-                .to_owned()
-        }
-        (Some(_), _) => {
-            "delete every plugin configuration of it in Kong (kept for undo)".to_owned()
-        }
-        (None, 0) => "check again that there is nothing to delete".to_owned(),
-        (None, count) => {
-            format!(
-                "delete {} in Kong (kept for undo): {} it",
-                plural::count(count, "plugin configuration"),
-                losers(preview)
-            )
-        }
-    };
+    let detach = describe_detach(preview, &full_preview.entities);
 
     format!(
-        "{plugin} {version} {}\nRemoving will:\n  1 detach   {detach}\n  2 disable  drop it from `plugins` and reload {nodes}, waves {}\n  \
+        "{plugin} {version} {}\n\
+         Removing will:\n  \
+         1 detach   {detach}\n  \
+         2 disable  drop it from `plugins` and reload {nodes}, waves {}\n  \
          3 purge    delete {files} from {nodes} (the release stays in the store)\n",
-        used(preview),
+        describe_uses(preview),
         preview.waves.join(",")
     )
 }
 
+/// Says who deletes the plugin's configurations: kctl or the user.
+///
+/// `all_entities` still has the copy of every node, because the user must edit each node's file.
+fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> String {
+    if let Some(scan_error) = &preview.unknown {
+        let text = if scan_error.code == Code::NO_ADMIN_API {
+            "delete nothing: its configurations must be gone from the control plane already"
+        } else {
+            "delete every plugin configuration of it in Kong (kept for undo)"
+        };
+        return text.to_owned();
+    }
+    if preview.references == 0 {
+        return "check again that there is nothing to delete".to_owned();
+    }
+
+    let files_to_edit: Vec<String> = all_entities
+        .iter()
+        .filter(|entity| !entity.declared_in.is_empty() && !entity.managed && !entity.from_ingress)
+        .map(describe_declaration)
+        .collect();
+    let objects_to_delete = list_kubernetes_deletions(all_entities);
+    if !objects_to_delete.is_empty() {
+        return format!(
+            "wait until the ingress controller no longer configures it. \
+             Delete its objects:{INDENTED_LINE}{}",
+            [objects_to_delete, files_to_edit]
+                .concat()
+                .join(INDENTED_LINE)
+        );
+    }
+    if !files_to_edit.is_empty() {
+        return format!(
+            "wait until it is in no declarative configuration. Remove it from:{INDENTED_LINE}{}",
+            files_to_edit.join(INDENTED_LINE)
+        );
+    }
+
+    let configs = plural::count(preview.references, "plugin configuration");
+    let loss = describe_loss(preview);
+    if preview
+        .entities
+        .iter()
+        .any(|entity| !entity.declared_in.is_empty())
+    {
+        format!("delete {configs} from the declarative files: {loss} it")
+    } else {
+        format!("delete {configs} in Kong (kept for undo): {loss} it")
+    }
+}
+
 /// Every node without a database has its own copy of the same configuration. This keeps one of them.
-fn without_repetitions(found: &RemovePreview) -> RemovePreview {
-    let mut preview = found.clone();
+fn deduplicate(full_preview: &RemovePreview) -> RemovePreview {
+    let mut preview = full_preview.clone();
     let mut seen = BTreeSet::new();
-    let is_new = |e: &EntityView| {
-        e.declared_in.is_empty() || seen.insert((e.scope.clone(), e.attached_to.clone()))
-    };
-    preview.entities.retain(is_new);
-    let dropped = found.entities.len() - preview.entities.len();
+    preview.entities.retain(|entity| {
+        entity.declared_in.is_empty()
+            || seen.insert((entity.scope.clone(), entity.attached_to.clone()))
+    });
+    let dropped = full_preview.entities.len() - preview.entities.len();
     preview.references = preview
         .references
         .saturating_sub(u32::try_from(dropped).unwrap_or(u32::MAX));
@@ -86,23 +105,23 @@ fn without_repetitions(found: &RemovePreview) -> RemovePreview {
 }
 
 /// Lines that say how to delete the objects of the ingress controller. One object can be behind many entities.
-fn kubernetes_objects(entities: &[EntityView]) -> Vec<String> {
+fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
     let mut commands: BTreeSet<&str> = entities
         .iter()
-        .filter(|e| e.from_ingress)
-        .map(|e| e.delete_command.as_str())
+        .filter(|entity| entity.from_ingress)
+        .map(|entity| entity.delete_command.as_str())
         .collect();
     let has_unnamed = commands.remove("");
 
     let mut lines: Vec<String> = commands
         .iter()
-        .take(NAMED)
+        .take(MAX_NAMED_USES)
         .map(ToString::to_string)
         .collect();
-    if commands.len() > NAMED {
+    if commands.len() > MAX_NAMED_USES {
         lines.push(format!(
             "and {} more; -o json lists them",
-            commands.len() - NAMED
+            commands.len() - MAX_NAMED_USES
         ));
     }
     if has_unnamed {
@@ -114,7 +133,7 @@ fn kubernetes_objects(entities: &[EntityView]) -> Vec<String> {
 }
 
 /// "kong-1: /etc/kong/kong.yml (route r-7)".
-fn declared(entity: &EntityView) -> String {
+fn describe_declaration(entity: &EntityView) -> String {
     let what = if entity.attached_to.is_empty() {
         "global".to_owned()
     } else {
@@ -124,7 +143,7 @@ fn declared(entity: &EntityView) -> String {
 }
 
 /// "is used by 2 routes and 1 service: route r-7, …."
-fn used(preview: &RemovePreview) -> String {
+fn describe_uses(preview: &RemovePreview) -> String {
     if let Some(why) = &preview.unknown {
         return format!(
             "may be in use; its uses are not known: {} ({})",
@@ -137,37 +156,40 @@ fn used(preview: &RemovePreview) -> String {
     let named: Vec<String> = preview
         .entities
         .iter()
-        .filter(|e| !e.attached_to.is_empty())
-        .take(NAMED)
-        .map(|e| e.attached_to.join(" with "))
+        .filter(|entity| !entity.attached_to.is_empty())
+        .take(MAX_NAMED_USES)
+        .map(|entity| entity.attached_to.join(" with "))
         .collect();
     let more = preview.references as usize
         - named.len()
-        - global(&preview.entities).min(preview.references as usize);
+        - count_global(&preview.entities).min(preview.references as usize);
     let names = match (named.is_empty(), more) {
         (true, _) => ".".to_owned(),
         (false, 0) => format!(": {}.", named.join(", ")),
         (false, more) => format!(": {} and {more} more.", named.join(", ")),
     };
-    format!("is used by {}{names}", scopes(preview))
+    format!("is used by {}{names}", describe_scopes(preview))
 }
 
-fn global(entities: &[EntityView]) -> usize {
-    entities.iter().filter(|e| e.attached_to.is_empty()).count()
+fn count_global(entities: &[EntityView]) -> usize {
+    entities
+        .iter()
+        .filter(|entity| entity.attached_to.is_empty())
+        .count()
 }
 
 /// "2 routes lose".
-fn losers(preview: &RemovePreview) -> String {
-    let lose = if preview.references == 1 && global(&preview.entities) == 0 {
+fn describe_loss(preview: &RemovePreview) -> String {
+    let lose = if preview.references == 1 && count_global(&preview.entities) == 0 {
         "loses"
     } else {
         "lose"
     };
-    format!("{} {lose}", scopes(preview))
+    format!("{} {lose}", describe_scopes(preview))
 }
 
 /// "2 routes and 1 service"; only the number of configurations if not all are listed.
-fn scopes(preview: &RemovePreview) -> String {
+fn describe_scopes(preview: &RemovePreview) -> String {
     if preview.references as usize > preview.entities.len() {
         return plural::count(preview.references, "configuration");
     }
@@ -177,7 +199,7 @@ fn scopes(preview: &RemovePreview) -> String {
     }
     let words: Vec<String> = counts
         .into_iter()
-        .map(|(scope, count)| words(scope, count))
+        .map(|(scope, count)| describe_scope(scope, count))
         .collect();
     match words.split_last() {
         Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
@@ -185,20 +207,19 @@ fn scopes(preview: &RemovePreview) -> String {
     }
 }
 
-fn words(scope: &str, count: u32) -> String {
-    match scope {
-        "global" => "all requests (globally)".into(),
-        one => match one.replace('_', " ").split_once('+') {
-            // "1 route with consumer".
-            Some((first, rest)) => {
-                format!(
-                    "{} with {}",
-                    plural::count(count, first),
-                    rest.replace('+', " and ")
-                )
-            }
-            None => plural::count(count, &one.replace('_', " ")),
-        },
+fn describe_scope(scope: &str, count: u32) -> String {
+    if scope == "global" {
+        return "all requests (globally)".into();
+    }
+    let scope = scope.replace('_', " ");
+    match scope.split_once('+') {
+        // "1 route with consumer".
+        Some((first, rest)) => format!(
+            "{} with {}",
+            plural::count(count, first),
+            rest.replace('+', " and ")
+        ),
+        None => plural::count(count, &scope),
     }
 }
 
@@ -245,7 +266,7 @@ mod tests {
                 "is used by all requests (globally) and 1 route with consumer: route r with consumer c.",
             ),
         ] {
-            assert_eq!(used(&preview(entities)), expected);
+            assert_eq!(describe_uses(&preview(entities)), expected);
         }
     }
 
@@ -253,15 +274,15 @@ mod tests {
     fn uses_beyond_the_list_are_counted() {
         let mut many = preview(&[("route", "route r"); 12]);
         assert!(
-            used(&many).ends_with("route r and 2 more."),
+            describe_uses(&many).ends_with("route r and 2 more."),
             "{}",
-            used(&many)
+            describe_uses(&many)
         );
         many.references = 5_000;
         assert!(
-            used(&many).starts_with("is used by 5000 configurations: "),
+            describe_uses(&many).starts_with("is used by 5000 configurations: "),
             "{}",
-            used(&many)
+            describe_uses(&many)
         );
         assert!(
             plan(&many).contains("5000 configurations lose it"),
@@ -274,7 +295,8 @@ mod tests {
     fn copies_of_a_configuration_count_once_and_every_file_is_named() {
         let mut both = preview(&[("route", "route r"), ("route", "route r")]);
         for (entity, node) in both.entities.iter_mut().zip(["kong-1", "kong-2"]) {
-            (entity.node, entity.declared_in) = (node.into(), "/etc/kong/kong.yml".into());
+            entity.node = node.into();
+            entity.declared_in = "/etc/kong/kong.yml".into();
         }
         let text = plan(&both);
         assert!(text.contains("is used by 1 route: route r."), "{text}");
@@ -292,7 +314,11 @@ mod tests {
             }
         }
         let text = plan(&many);
-        assert_eq!(text.matches("kubectl delete").count(), NAMED, "{text}");
+        assert_eq!(
+            text.matches("kubectl delete").count(),
+            MAX_NAMED_USES,
+            "{text}"
+        );
         assert!(text.contains("and 2 more; -o json"), "{text}");
         assert!(text.contains("kubectl get"), "{text}");
     }

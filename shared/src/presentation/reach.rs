@@ -1,4 +1,7 @@
-//! Where a plugin runs now. The status has what each node last proved, but its Kong may have stopped since, or its agent.
+//! Counts the nodes on which a plugin runs right now.
+//!
+//! The cluster's status counts what each node last proved. A node's Kong or agent may have stopped
+//! since, so [`Reach`] moves such nodes from `running` to `down` or `unknown`.
 
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodePluginView, NodeView, PluginView};
@@ -15,8 +18,11 @@ enum Serving {
 
 impl Serving {
     fn of(node: &NodeView) -> Self {
+        // A view has `last_seen` only for a node that has stopped reporting.
+        if node.last_seen.is_some() || node.state == NodeState::Unknown {
+            return Self::Unknown;
+        }
         match KongState::parse(&node.kong_state) {
-            _ if node.last_seen.is_some() || node.state == NodeState::Unknown => Self::Unknown,
             Some(KongState::Running) => Self::Yes,
             Some(KongState::Down | KongState::Stopped) => Self::Down,
             _ => Self::Unknown,
@@ -33,7 +39,7 @@ pub fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
     }
 }
 
-/// The nodes that should run a plugin.
+/// How many of the nodes that should run a plugin do so, are down, or do not report.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach<'a> {
     pub plugin: &'a PluginView,
@@ -45,45 +51,38 @@ pub struct Reach<'a> {
 impl<'a> Reach<'a> {
     /// In the order of `plugins`.
     pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
-        let has_gone = |node: &NodeView| node.ephemeral && node.state == NodeState::Lost;
-        let staying = nodes
+        let down_or_unknown: Vec<_> = nodes
             .iter()
-            .filter(|node| node.leaving.is_none() && !has_gone(node));
-        let doubtful: Vec<_> = staying
-            .filter(|node| Serving::of(node) != Serving::Yes)
+            .filter(|node| !is_departing(node) && Serving::of(node) != Serving::Yes)
             .collect();
         plugins
             .iter()
-            .map(|plugin| Self::new(plugin, &doubtful))
+            .map(|plugin| Self::new(plugin, &down_or_unknown))
             .collect()
     }
 
-    fn new(plugin: &'a PluginView, doubtful: &[&NodeView]) -> Self {
-        let upgraded = plugin
+    fn new(plugin: &'a PluginView, down_or_unknown: &[&NodeView]) -> Self {
+        // During an upgrade, the nodes with the other release run the plugin too.
+        let other_releases = plugin
             .upgrade
             .iter()
             .filter(|release| release.digest != plugin.digest);
-        let running = plugin.nodes_enabled + upgraded.map(|release| release.nodes).sum::<u32>();
+        let running =
+            plugin.nodes_enabled + other_releases.map(|release| release.nodes).sum::<u32>();
         let mut reach = Self {
             plugin,
             running,
             down: 0,
             unknown: 0,
         };
-        let is_target = |id| plugin.target_nodes.is_empty() || plugin.target_nodes.contains(id);
-        let is_meant = |digest: &String| {
-            *digest == plugin.digest || plugin.upgrade.iter().any(|r| r.digest == *digest)
-        };
-        let is_counted = |p: &NodePluginView| {
-            p.name == plugin.name && p.stage == Stage::Enabled && is_meant(&p.digest)
-        };
-        for node in doubtful
+
+        for node in down_or_unknown
             .iter()
-            .filter(|node| node.group == plugin.group && is_target(&node.id))
+            .filter(|node| is_target(plugin, node))
         {
-            reach.running = reach
-                .running
-                .saturating_sub(node.plugins.iter().any(is_counted).into());
+            if is_counted_as_running(plugin, node) {
+                reach.running = reach.running.saturating_sub(1);
+            }
             match Serving::of(node) {
                 Serving::Down => reach.down += 1,
                 _ => reach.unknown += 1,
@@ -92,11 +91,14 @@ impl<'a> Reach<'a> {
         reach
     }
 
-    /// Whether a node is known not to run it.
+    /// Whether the plugin has no nodes, or one of them is known not to run it.
+    // RENAME: is_missing_somewhere
     pub fn is_short(&self) -> bool {
         self.plugin.nodes_total == 0 || self.running + self.unknown < self.plugin.nodes_total
     }
 
+    /// Whether all its nodes are known to run the plugin.
+    // RENAME: is_running_everywhere
     pub fn is_whole(&self) -> bool {
         !self.is_short() && self.unknown == 0
     }
@@ -117,10 +119,10 @@ impl<'a> Reach<'a> {
             .upgrade
             .iter()
             .filter(|release| release.nodes > 0);
-        let each: Vec<_> = running
+        let counts: Vec<_> = running
             .map(|release| format!("{} on {}", release.nodes, release.version))
             .collect();
-        (!each.is_empty()).then(|| each.join(", "))
+        (!counts.is_empty()).then(|| counts.join(", "))
     }
 
     /// E.g. `1/3 enabled, 1 down, 1 unknown`.
@@ -129,14 +131,41 @@ impl<'a> Reach<'a> {
         if total > 0 && self.unknown >= total {
             return format!("unknown on all {total}");
         }
-        let others = [(self.down, "down"), (self.unknown, "unknown")]
-            .into_iter()
-            .filter(|(nodes, _)| *nodes > 0);
-        let others: String = others
-            .map(|(nodes, why)| format!(", {nodes} {why}"))
-            .collect();
-        self.versions()
-            .unwrap_or_else(|| format!("{}/{total} enabled", self.running))
-            + &others
+
+        let mut text = self
+            .versions()
+            .unwrap_or_else(|| format!("{}/{total} enabled", self.running));
+        if self.down > 0 {
+            text += &format!(", {} down", self.down);
+        }
+        if self.unknown > 0 {
+            text += &format!(", {} unknown", self.unknown);
+        }
+        text
     }
+}
+
+/// Whether the node is being decommissioned, or is ephemeral and has gone.
+fn is_departing(node: &NodeView) -> bool {
+    node.leaving.is_some() || (node.ephemeral && node.state == NodeState::Lost)
+}
+
+/// Whether the node should run the plugin. A plugin without target nodes is for its whole group.
+fn is_target(plugin: &PluginView, node: &NodeView) -> bool {
+    node.group == plugin.group
+        && (plugin.target_nodes.is_empty() || plugin.target_nodes.contains(&node.id))
+}
+
+/// Whether the node last proved the plugin's release, or one of its running upgrade.
+fn is_counted_as_running(plugin: &PluginView, node: &NodeView) -> bool {
+    node.plugins
+        .iter()
+        .filter(|on_node| on_node.name == plugin.name && on_node.stage == Stage::Enabled)
+        .any(|on_node| {
+            on_node.digest == plugin.digest
+                || plugin
+                    .upgrade
+                    .iter()
+                    .any(|release| release.digest == on_node.digest)
+        })
 }

@@ -40,11 +40,11 @@ pub fn mark(word: &str) -> (Tone, &'static str) {
         "Aborted" => (Tone::Warn, "■"),
         "would not restart" | "failed" | "Failed" | "down" | "unreachable" | "quarantined"
         | "throwing" => (Tone::Bad, "✖"),
-        _ => of_node(&NodeState::parse(word)),
+        _ => mark_node_state(&NodeState::parse(word)),
     }
 }
 
-fn of_node(state: &NodeState) -> (Tone, &'static str) {
+fn mark_node_state(state: &NodeState) -> (Tone, &'static str) {
     match state {
         NodeState::Live => (Tone::Good, "✔"),
         NodeState::Suspect => (Tone::Warn, "▲"),

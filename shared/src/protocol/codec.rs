@@ -12,9 +12,9 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
 /// Initial size of a buffer, in bytes.
-const BEGIN: usize = 512;
+const INITIAL_BUFFER_BYTES: usize = 512;
 /// Encoded bytes after which a buffer is handed on; tonic's default.
-const HAND_ON: usize = 32 * 1024;
+const YIELD_THRESHOLD_BYTES: usize = 32 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
@@ -26,7 +26,7 @@ impl<T, U> Default for SmallBufferCodec<T, U> {
 }
 
 fn settings() -> BufferSettings {
-    BufferSettings::new(BEGIN, HAND_ON)
+    BufferSettings::new(INITIAL_BUFFER_BYTES, YIELD_THRESHOLD_BYTES)
 }
 
 impl<T, U> Codec for SmallBufferCodec<T, U>
@@ -45,16 +45,19 @@ where
 
     fn decoder(&mut self) -> Self::Decoder {
         ShrinkingDecoder {
-            large: None,
+            large_message: None,
             message: PhantomData,
         }
     }
 }
 
-/// Holds the bytes of a large message until tonic has filled their buffer and taken a small one. Otherwise it would keep the buffer.
+/// A decoder that makes tonic give up a buffer that grew for a large message.
+///
+/// tonic reuses its buffer unless something else refers to it. So the decoder holds on to a large
+/// message until tonic has filled that buffer and allocated a small one.
 #[derive(Debug)]
 pub struct ShrinkingDecoder<U> {
-    large: Option<Bytes>,
+    large_message: Option<Bytes>,
     message: PhantomData<U>,
 }
 
@@ -64,8 +67,12 @@ impl<U: Message + Default> Decoder for ShrinkingDecoder<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
-        let held = self.large.take().filter(|held| !held.is_unique());
-        self.large = (bytes.len() >= HAND_ON).then(|| bytes.clone()).or(held);
+        if bytes.len() >= YIELD_THRESHOLD_BYTES {
+            self.large_message = Some(bytes.clone());
+        } else if self.large_message.as_ref().is_some_and(Bytes::is_unique) {
+            // tonic has moved on to another buffer, so this frees the large one.
+            self.large_message = None;
+        }
 
         U::decode(bytes)
             .map(Some)
@@ -78,15 +85,17 @@ impl<U: Message + Default> Decoder for ShrinkingDecoder<U> {
 }
 
 /// How many bytes one message carries.
-const PIECE: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Splits an artifact or other large data into the pieces that messages carry, in order.
+// RENAME: chunks
 pub fn pieces(data: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
-    pieces_of(PIECE, data.clone())
+    pieces_of(CHUNK_BYTES, data.clone())
 }
 
+// RENAME: chunks_of
 pub fn pieces_of(size: usize, data: Bytes) -> impl Iterator<Item = Bytes> {
     (0..data.len())
         .step_by(size)
-        .map(move |at| data.slice(at..data.len().min(at + size)))
+        .map(move |start| data.slice(start..data.len().min(start + size)))
 }

@@ -1,6 +1,13 @@
 //! The agent protocol: domain to protobuf and back.
 //!
 //! Reading is strict: a message that gives no valid domain value is an error of the sender (`BAD_MESSAGE`).
+//!
+//! The macros of [`wire`] generate both directions:
+//!
+//! - `message!` converts a struct and the protobuf message of the same name. It lists the fields
+//!   that both have. `to_wire` then fills the message's other fields, and `from_wire` the struct's.
+//! - `entry!` lets a repeated message stand for a map. It names the key field and the value field;
+//!   `..` means that the rest of the message is the value.
 
 mod traffic;
 mod wire;
@@ -24,26 +31,27 @@ use crate::spec::{
 };
 use crate::time::Timestamp;
 
-fn bad(what: &str, why: impl std::fmt::Display) -> Fault {
+fn bad_message(what: &str, why: impl std::fmt::Display) -> Fault {
     Fault::new(Code::BAD_MESSAGE, format!("{what}: {why}"))
         .hint("check that agent and control plane are of versions that fit")
 }
 
-fn method(name: &str, place: &str, make: bool) -> Result<Method, Fault> {
-    Method::parse(name, place, make).map_err(|e| bad("method", e.message))
+fn parse_method(name: &str, place: &str, make: bool) -> Result<Method, Fault> {
+    Method::parse(name, place, make).map_err(|e| bad_message("method", e.message))
 }
 
-fn runtime(name: &str) -> Result<Runtime, Fault> {
+fn parse_runtime(name: &str) -> Result<Runtime, Fault> {
+    // Lua is sent as an empty name, which is also what older peers send.
     if name.is_empty() {
         Ok(Runtime::Lua)
     } else {
-        Runtime::parse(name).ok_or_else(|| bad("runtime", name))
+        Runtime::parse(name).ok_or_else(|| bad_message("runtime", name))
     }
 }
 
 impl From<Grant> for pb::Grant {
     fn from(grant: Grant) -> Self {
-        grant.write()
+        grant.to_wire()
     }
 }
 
@@ -52,10 +60,10 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
 
     fn try_from(mut message: pb::NodeSpec) -> Result<Self, Fault> {
         let hash = std::mem::take(&mut message.hash);
-        let spec = Self::read(message)?;
+        let spec = Self::from_wire(message)?;
 
         if spec.hash() != hash {
-            return Err(bad("spec", "the hash does not fit the content"));
+            return Err(bad_message("spec", "the hash does not fit the content"));
         }
         Ok(spec)
     }
@@ -65,7 +73,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
     type Error = Fault;
 
     fn try_from(message: pb::NodeStatus) -> Result<Self, Fault> {
-        Self::read(message)
+        Self::from_wire(message)
     }
 }
 
@@ -80,72 +88,81 @@ entry!(RefusedEntity {
 
 message! {
     ReleaseRef { version, digest, nginx, set_nginx }
-    write(r) {
-        method: if r.method.is_store() { String::new() } else { r.method.name().into() },
-        place: r.method.place().into(),
-        make: r.method.makes(),
-        runtime: if r.runtime.is_lua() { String::new() } else { r.runtime.into() },
+    to_wire(release) {
+        method: if release.method.is_store() { String::new() } else { release.method.name().into() },
+        place: release.method.place().into(),
+        make: release.method.makes(),
+        runtime: if release.runtime.is_lua() { String::new() } else { release.runtime.into() },
     }
-    read(m) { method: method(&m.method, &m.place, m.make)?, runtime: runtime(&m.runtime)? }
+    from_wire(proto) {
+        method: parse_method(&proto.method, &proto.place, proto.make)?,
+        runtime: parse_runtime(&proto.runtime)?,
+    }
 }
 
 impl Wire<pb::NginxSetting> for NginxSetting {
-    fn write(&self) -> pb::NginxSetting {
+    fn to_wire(&self) -> pb::NginxSetting {
         pb::NginxSetting {
             key: self.key.clone(),
             value: self.value.clone(),
         }
     }
 
-    fn read(m: pb::NginxSetting) -> Result<Self, Fault> {
-        Self::new(&m.key, &m.value).map_err(|e| bad("nginx setting", e.message))
+    fn from_wire(proto: pb::NginxSetting) -> Result<Self, Fault> {
+        Self::new(&proto.key, &proto.value).map_err(|e| bad_message("nginx setting", e.message))
     }
 }
 
 // Specs.
 
 message! {
-    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released, purposes, finishing }
-    write(s) {
-        hash: s.hash(),
-        hold: s.hold.map(|h| pb::Hold { drain: h.drain }),
-        signers: s.signed.keys.write(),
-        signed: s.signed.signatures.write(),
+    NodeSpec {
+        plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
+        purposes, finishing,
     }
-    read(m) {
-        hold: m.hold.map(|h| HoldSpec { drain: h.drain }),
-        signed: SignaturePolicy { keys: Wire::read(m.signers)?, signatures: Wire::read(m.signed)? },
+    to_wire(spec) {
+        hash: spec.hash(),
+        hold: spec.hold.map(|hold| pb::Hold { drain: hold.drain }),
+        signers: spec.signed.keys.to_wire(),
+        signed: spec.signed.signatures.to_wire(),
+    }
+    from_wire(proto) {
+        hold: proto.hold.map(|hold| HoldSpec { drain: hold.drain }),
+        signed: SignaturePolicy {
+            keys: Wire::from_wire(proto.signers)?,
+            signatures: Wire::from_wire(proto.signed)?,
+        },
     }
 }
 
 message! {
     PluginSpec { grant, operation, enabled, staged, preflight, boot, force_config, adopt }
-    write(p) { plugin: String::new() }
-    read(m) {}
+    to_wire(spec) { plugin: String::new() }
+    from_wire(proto) {}
 }
 
 impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     fn join(plugin: &PluginName, spec: &PluginSpec) -> Self {
         Self {
-            plugin: plugin.write(),
-            ..spec.write()
+            plugin: plugin.to_wire(),
+            ..spec.to_wire()
         }
     }
 
     fn split(mut self) -> Result<(PluginName, PluginSpec), Fault> {
         let name = std::mem::take(&mut self.plugin);
-        let spec = PluginSpec::read(self)?;
+        let spec = PluginSpec::from_wire(self)?;
         if spec
             .enabled
             .as_ref()
             .is_some_and(|enabled| !spec.staged.contains(enabled))
         {
-            return Err(bad(
+            return Err(bad_message(
                 "spec",
                 format!("{name} is to be enabled but not staged"),
             ));
         }
-        Ok((PluginName::read(name)?, spec))
+        Ok((PluginName::from_wire(name)?, spec))
     }
 }
 
@@ -181,30 +198,44 @@ message!(ConfigTask {
 // Statuses.
 
 message! {
-    NodeStatus { observed_generation, spec_hash, kong, task, found, drained, configures, configs, traffic }
-    write(s) {
-        plugins: s.plugins.write(),
-        conditions: s.conditions.iter().map(|c| pb::Condition { code: c.code.write(), message: c.message.clone() }).collect(),
+    NodeStatus {
+        observed_generation, spec_hash, kong, task, found, drained, configures, configs, traffic,
+    }
+    to_wire(status) {
+        plugins: status.plugins.to_wire(),
+        conditions: status.conditions.iter().map(condition_to_wire).collect(),
         served: None,
     }
-    read(m) {
-        plugins: Arc::new(Wire::read(m.plugins)?),
-        conditions: m.conditions.into_iter().map(|c| Failure::new(Code::parse(&c.code), c.message)).collect(),
+    from_wire(proto) {
+        plugins: Arc::new(Wire::from_wire(proto.plugins)?),
+        conditions: proto.conditions.into_iter().map(condition_from_wire).collect(),
         shipped: Arc::default(),
     }
 }
 
+fn condition_to_wire(condition: &Failure) -> pb::Condition {
+    pb::Condition {
+        code: condition.code.to_wire(),
+        message: condition.message.clone(),
+    }
+}
+
+fn condition_from_wire(condition: pb::Condition) -> Failure {
+    Failure::new(Code::parse(&condition.code), condition.message)
+}
+
 message! {
     KongFacts {
-        version, state, ready, has_admin_api, database, datastore, old_workers, propagation_ms, master_pid,
-        role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin, reloads, architecture, poll_ms, rebuild_ms, dropped,
+        version, state, ready, has_admin_api, database, datastore, old_workers, propagation_ms,
+        master_pid, role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin,
+        reloads, architecture, poll_ms, rebuild_ms, dropped,
     }
 }
 
 message! {
     PostedConfig { awaited }
-    write(p) { advice: p.advice.clone().into_iter().collect() }
-    read(m) { advice: m.advice.into_iter().collect() }
+    to_wire(posted) { advice: posted.advice.clone().into_iter().collect() }
+    from_wire(proto) { advice: proto.advice.into_iter().collect() }
 }
 
 message!(DroppedValues {
@@ -232,8 +263,8 @@ message!(LatePlane {
 
 message! {
     PluginStatus { grant, stage, loaded, staged, preflighted, word, failure, waiting, old_workers }
-    write(p) { plugin: String::new() }
-    read(m) {}
+    to_wire(status) { plugin: String::new() }
+    from_wire(proto) {}
 }
 
 entry!(PluginStatus {
@@ -243,28 +274,43 @@ entry!(PluginStatus {
 
 message! {
     FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }
-    write(f) {
-        method: f.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
-        place: f.placed.as_ref().map(|m| m.place().to_owned()).unwrap_or_default(),
-        make: f.placed.as_ref().is_some_and(Method::makes),
+    to_wire(plugin) {
+        method: plugin.placed.as_ref().map(|method| method.name().to_owned()).unwrap_or_default(),
+        place: plugin.placed.as_ref().map(|method| method.place().to_owned()).unwrap_or_default(),
+        make: plugin.placed.as_ref().is_some_and(Method::makes),
     }
-    read(m) { placed: (!m.method.is_empty()).then(|| method(&m.method, &m.place, m.make)).transpose()? }
+    from_wire(proto) {
+        placed: match proto.method.as_str() {
+            "" => None,
+            name => Some(parse_method(name, &proto.place, proto.make)?),
+        },
+    }
 }
 
 message! {
     EntityReport {
-        grant, operation, plugin, scans, empty_in_a_row, entities, waiting, saved, attached_in_a_row, refused, late,
+        grant, operation, plugin, scans, empty_in_a_row, entities, waiting, saved,
+        attached_in_a_row, refused, late,
     }
 }
 
 message! {
     Entity { id, scope, target, workspace }
-    write(e) {}
-    read(m) { body: String::new() }
+    to_wire(entity) {}
+    from_wire(proto) { body: String::new() }
 }
 
 message! {
-    ConfigReport { grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking }
-    write(r) { healed: r.healed.as_ref().map(|h| pb::Healed { at_ms: h.at.0, what: h.what.clone() }) }
-    read(m) { healed: m.healed.map(|h| HealReport { at: Timestamp(h.at_ms), what: h.what }) }
+    ConfigReport {
+        grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking,
+    }
+    to_wire(report) {
+        healed: report.healed.as_ref().map(|heal| pb::Healed {
+            at_ms: heal.at.0,
+            what: heal.what.clone(),
+        }),
+    }
+    from_wire(proto) {
+        healed: proto.healed.map(|heal| HealReport { at: Timestamp(heal.at_ms), what: heal.what }),
+    }
 }

@@ -1,4 +1,4 @@
-//! The words that sum up a member in views.
+//! The Raft role and the state of a control-plane member, as the API's views name them.
 
 use crate::word_enum;
 

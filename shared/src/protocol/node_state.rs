@@ -1,4 +1,4 @@
-//! The one word that sums up a node in views, and the requests that change it.
+//! The overall state of a node as the API's views name it, and the requests that change it.
 
 use crate::open_enum::open_enum;
 use crate::word_enum;
@@ -26,7 +26,7 @@ open_enum! {
 }
 
 word_enum! {
-    /// A group cannot be drained.
+    /// A request to hold or release a node or group. Only a node can be drained.
     pub enum HoldChange {
         Hold = "hold",
         Drain = "drain",

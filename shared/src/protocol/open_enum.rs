@@ -95,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_word_is_stored_as_the_string_that_it_was(word in word()) {
+        fn known_and_unknown_words_survive_serialization(word in word()) {
             let stored = serde_json::to_string(&word).unwrap();
             let code: Code = serde_json::from_str(&stored).unwrap();
             prop_assert_eq!(serde_json::to_string(&code).unwrap(), stored);

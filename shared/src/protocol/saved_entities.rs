@@ -1,4 +1,6 @@
-//! Encodes whole plugin entities that agent and control plane exchange: a JSON list of limited size.
+//! Encodes the plugin entities that a removal saves, so that they can be re-created later.
+//!
+//! Agent and control plane exchange them as a JSON list of limited size.
 
 use bytes::Bytes;
 
@@ -7,6 +9,7 @@ use crate::fault::Fault;
 use crate::spec::Entity;
 
 /// Longest list in bytes. Kong's own configurations are a few hundred bytes each.
+// RENAME: MAX_ENCODED_BYTES
 pub const MAX_BODIES: usize = 32 << 20;
 
 /// # Errors
@@ -56,23 +59,25 @@ mod tests {
     use super::*;
 
     fn entity(id: &str, body: &str) -> Entity {
-        let text = str::to_owned;
         Entity {
-            id: text(id),
-            scope: text("global"),
-            target: text(""),
-            body: text(body),
-            workspace: text(""),
+            id: id.into(),
+            scope: "global".into(),
+            body: body.into(),
+            ..Entity::default()
         }
     }
 
     #[test]
-    fn entities_survive_encoding_and_invalid_lists_are_rejected() {
-        let whole = [
+    fn entities_survive_encoding() {
+        let entities = [
             entity("a", r#"{"id":"a","name":"x"}"#),
             entity("b", r#"{"id":"b"}"#),
         ];
-        assert_eq!(decode(&encode(&whole).unwrap()).unwrap(), whole);
+        assert_eq!(decode(&encode(&entities).unwrap()).unwrap(), entities);
+    }
+
+    #[test]
+    fn malformed_mismatched_and_repeated_entities_are_rejected() {
         for bad in [
             vec![entity("a", r#"{"id":"b"}"#)],
             vec![entity("a", "{")],
@@ -85,6 +90,10 @@ mod tests {
             );
         }
         assert_eq!(decode(b"[{}]").unwrap_err().code, Code::BAD_MESSAGE);
+    }
+
+    #[test]
+    fn an_oversized_list_is_rejected() {
         let large = [entity("a", &"x".repeat(MAX_BODIES))];
         assert_eq!(encode(&large).unwrap_err().code, Code::ENTITIES_TOO_LARGE);
     }

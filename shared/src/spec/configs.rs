@@ -1,4 +1,7 @@
-//! What control plane and agent tell each other about the plugin configurations that kctl manages.
+//! The parts of spec and status for the plugin configurations that kctl manages.
+//!
+//! The leader gives one node of a group a [`ConfigTask`] for a *revision*, a numbered version of
+//! the group's configurations. That node's agent answers with a [`ConfigReport`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,7 @@ use crate::word_enum;
 pub struct ConfigTask {
     pub grant: Grant,
     pub revision: u32,
-    /// The sealed set of configurations, which the agent fetches from the leader.
+    /// The digest of the encrypted configurations, which the agent fetches from the leader.
     pub set: Digest,
     /// Write the configurations that this revision changes.
     pub write: bool,
@@ -59,9 +62,10 @@ pub struct ConfigReport {
     /// Plugins that the comparison left out.
     #[serde(default)]
     pub except: BTreeSet<String>,
+    /// Data planes that do not run the current configuration yet.
     #[serde(default)]
     pub late: Vec<LatePlane>,
-    /// Those of `refused` whose plugin's operation is [`Finishing`]: the plugin, by id.
+    /// Maps the id of a rejected configuration to its plugin, if that plugin is in [`Finishing`].
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
 }
@@ -69,7 +73,8 @@ pub struct ConfigReport {
 /// The plugins whose operations wait only for their configurations, each with the release that it had before.
 pub type Finishing = BTreeMap<String, Digest>;
 
-/// The values that the last change of a plugin's release has taken out of effect on a node. They never enter the log.
+/// Configured values that no longer take effect on a node, because the plugin's new release
+/// lacks their fields. They never enter the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DroppedValues {
     pub plugin: String,
@@ -103,7 +108,9 @@ word_enum! {
     }
 }
 
-/// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.
+/// Whether the code means that a person must fix the node's declarative file before kctl can
+/// change it.
+// RENAME: is_declarative_file_error
 pub fn is_about_file(code: &Code) -> bool {
     matches!(
         code,
@@ -113,6 +120,7 @@ pub fn is_about_file(code: &Code) -> bool {
 
 impl ConfigReport {
     /// An empty report for a task that begins.
+    // RENAME: for_task
     pub fn of(task: &ConfigTask) -> Self {
         Self {
             grant: task.grant,
@@ -123,34 +131,37 @@ impl ConfigReport {
 
     /// What a person should know about `task`: configurations that Kong rejected, and changes that others made.
     pub fn conditions(&self, task: &ConfigTask) -> Vec<Failure> {
-        let mut found = Vec::new();
-        if let Some((_, why)) = self.refused.first_key_value() {
+        let mut conditions = Vec::new();
+        if let Some((_, failure)) = self.refused.first_key_value() {
             let message = format!(
                 "Kong lacks {} of the plugin configurations: {}",
                 self.refused.len(),
-                why.message
+                failure.message
             );
-            found.push(Failure::new(why.code.clone(), message));
+            conditions.push(Failure::new(failure.code.clone(), message));
         }
-        // While the revision is being written, its own wait shows this.
-        found.extend(
-            self.waiting
-                .clone()
-                .filter(|why| !task.write && is_about_file(&why.code)),
-        );
-        let drifted = (self.differing as usize).saturating_sub(self.refused.len());
-        if self.pending == 0 && !task.heal && drifted > 0 {
+
+        // While the revision is being written, its `WaitingOn` already shows this problem.
+        if !task.write
+            && let Some(failure) = &self.waiting
+            && is_about_file(&failure.code)
+        {
+            conditions.push(failure.clone());
+        }
+
+        let drift_count = (self.differing as usize).saturating_sub(self.refused.len());
+        if self.pending == 0 && !task.heal && drift_count > 0 {
             let message = format!(
                 "plugin configurations were changed without kctl since revision {}: {}",
                 self.revision,
                 self.first.join("; ")
             );
-            found.push(Failure::new(Code::CONFIG_DRIFT, message));
+            conditions.push(Failure::new(Code::CONFIG_DRIFT, message));
         }
-        found
+        conditions
     }
 
-    /// Whether Kong has everything that it accepts.
+    /// Whether Kong has every configuration, except those that it rejected.
     pub fn is_done(&self) -> bool {
         self.scans > 0 && self.waiting.is_none() && self.pending == 0
     }

@@ -9,7 +9,7 @@ use crate::codes::Code;
 use crate::fault::Fault;
 
 /// Longest directory that may be given, in bytes.
-const MAX_PLACE: usize = 200;
+const MAX_DIRECTORY_BYTES: usize = 200;
 
 /// Chosen for each install and stored with the release. It is part of a release's identity on a node: with another
 /// method the agent places the same files again and removes the former placement.
@@ -49,6 +49,7 @@ impl Method {
     }
 
     /// The given tree or directory; empty without one.
+    // RENAME: directory
     pub fn place(&self) -> &str {
         match self {
             Self::Store => "",
@@ -59,6 +60,7 @@ impl Method {
     }
 
     /// Whether it uses `luarocks make`.
+    // RENAME: uses_make
     pub fn makes(&self) -> bool {
         matches!(self, Self::Luarocks { make: true, .. })
     }
@@ -76,6 +78,7 @@ impl Method {
     }
 
     /// Whether another release of the plugin may have been in the same directory before.
+    // RENAME: has_shared_directory
     pub fn shares_its_place(&self) -> bool {
         matches!(self, Self::Path { .. }) || self.shared_tree().is_some()
     }
@@ -90,7 +93,7 @@ impl Method {
         };
         let place = match place {
             "" => None,
-            place => Some(checked(place).map_err(invalid)?),
+            place => Some(validate_directory(place).map_err(invalid)?),
         };
         if make && name != "luarocks" {
             return Err(invalid(
@@ -117,19 +120,19 @@ impl Method {
 }
 
 /// Checks that a directory is absolute and has no characters that are special to Lua, nginx or a shell.
-fn checked(place: &str) -> Result<String, String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
+fn validate_directory(place: &str) -> Result<String, String> {
+    let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
     let path = Path::new(place);
-    let straight = path
+    let has_only_plain_components = path
         .components()
         .all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
-    if place.len() > MAX_PLACE || !place.chars().all(plain) {
+    if place.len() > MAX_DIRECTORY_BYTES || !place.chars().all(is_safe_char) {
         return Err(format!(
-            "{place:?} is not a valid directory: use at most {MAX_PLACE} letters, digits and / . _ - + @"
+            "{place:?} is not a valid directory: use at most {MAX_DIRECTORY_BYTES} letters, digits and / . _ - + @"
         ));
     }
     let trimmed = place.trim_end_matches('/');
-    if !path.is_absolute() || !straight || trimmed.is_empty() {
+    if !path.is_absolute() || !has_only_plain_components || trimmed.is_empty() {
         return Err(format!(
             "{place} must be an absolute path without `..`, and not the root"
         ));
@@ -152,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_methods() {
+    fn valid_methods_parse_and_round_trip() {
         let tree = |t: Option<&str>, make| Method::Luarocks {
             tree: t.map(str::to_owned),
             make,
@@ -185,8 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn invalid_methods() {
-        let long = format!("/{}", "a".repeat(MAX_PLACE));
+    fn unknown_methods_and_unsafe_directories_are_rejected() {
+        let long = format!("/{}", "a".repeat(MAX_DIRECTORY_BYTES));
         for (name, place, make, code) in [
             ("rpm", "", false, "METHOD_UNKNOWN"),
             ("Store", "", false, "METHOD_UNKNOWN"),

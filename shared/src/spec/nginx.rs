@@ -2,7 +2,7 @@
 //! addition to its files, for example for a shared dictionary.
 //!
 //! Kong writes `<directive> <value>;` into the block for each. A key counts once in kong.conf, so several directives of
-//! one name are written as one value, `a 1m; lua_shared_dict b 1m`, which nginx reads as two (contract §2.1, Kong's
+//! one name are written as one value, `a 1m; lua_shared_dict b 1m`, which nginx reads as two (see Kong's
 //! `conf_loader/parse.lua` and `templates/nginx_kong.lua`). Here each is a setting of its own.
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ const BLOCKS: [&str; 11] = [
     "supstream",
 ];
 /// Directives that only the node's owner may set, because they decide how and as which user Kong runs.
-const NODES_OWN: [&str; 6] = [
+const RESERVED_DIRECTIVES: [&str; 6] = [
     "daemon",
     "pid",
     "user",
@@ -42,7 +42,7 @@ const NODES_OWN: [&str; 6] = [
     "include",
 ];
 /// Directives that may occur several times, distinguished by their first word.
-const NAMED: [&str; 9] = [
+const REPEATABLE_DIRECTIVES: [&str; 9] = [
     "lua_shared_dict",
     "env",
     "add_header",
@@ -81,14 +81,11 @@ impl NginxSetting {
     /// `NGINX_INVALID` if Kong does not inject this directive, or if the value holds several directives or would end
     /// its line.
     pub fn new(key: &str, value: &str) -> Result<Self, Fault> {
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-        let split = key
-            .strip_prefix("nginx_")
-            .and_then(|rest| rest.split_once('_'));
-        let (block, directive) = split.unwrap_or_default();
+        let is_key_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+        let (block, directive) = split_key(key).unwrap_or_default();
         if !BLOCKS.contains(&block)
             || directive.is_empty()
-            || !key.chars().all(plain)
+            || !key.chars().all(is_key_char)
             || key.len() > MAX_TEXT
         {
             return Err(invalid(format!(
@@ -96,12 +93,13 @@ impl NginxSetting {
                 BLOCKS.join(", ")
             )));
         }
-        if NODES_OWN.contains(&directive) && matches!(block, "main" | "http" | "stream") {
+        if RESERVED_DIRECTIVES.contains(&directive) && matches!(block, "main" | "http" | "stream") {
             return Err(invalid(format!(
                 "only the node's owner can set {key}, not a plugin"
             )));
         }
-        let value = value.split_whitespace().collect::<Vec<_>>().join(" ");
+
+        let value = normalize_spaces(value);
         if value.is_empty() || value.len() > MAX_TEXT {
             return Err(invalid(format!(
                 "the value of {key} must have 1 to {MAX_TEXT} bytes"
@@ -123,34 +121,29 @@ impl NginxSetting {
 
     /// The directive as nginx knows it.
     pub fn directive(&self) -> &str {
-        self.key
-            .strip_prefix("nginx_")
-            .and_then(|rest| rest.split_once('_'))
-            .unwrap_or_default()
-            .1
+        split_key(&self.key).map_or("", |(_block, directive)| directive)
     }
 
     /// Whether nginx accepts this directive several times.
     pub fn is_repeatable(&self) -> bool {
-        NAMED.contains(&self.directive())
+        REPEATABLE_DIRECTIVES.contains(&self.directive())
     }
 
     /// Whether nginx cannot have both: the same directive with different values.
     pub fn contradicts(&self, other: &Self) -> bool {
-        let first = |s: &Self| s.value.split(' ').next().map(str::to_owned);
         self.key == other.key
             && self.value != other.value
-            && (!self.is_repeatable() || first(self) == first(other))
+            && (!self.is_repeatable() || self.first_word() == other.first_word())
+    }
+
+    fn first_word(&self) -> &str {
+        self.value.split(' ').next().unwrap_or_default()
     }
 
     /// The name of the shared dictionary that it creates.
     pub fn shared_dict(&self) -> Option<&str> {
-        let name = self
-            .value
-            .split(' ')
-            .next()
-            .filter(|_| self.key == "nginx_http_lua_shared_dict");
-        name.filter(|name| !name.is_empty())
+        let name = self.first_word();
+        (self.key == "nginx_http_lua_shared_dict" && !name.is_empty()).then_some(name)
     }
 }
 
@@ -161,6 +154,7 @@ impl fmt::Display for NginxSetting {
 }
 
 /// Two settings of a list that contradict each other.
+// RENAME: find_contradiction
 pub fn contradiction<'a>(
     settings: impl IntoIterator<Item = &'a NginxSetting> + Clone,
 ) -> Option<(&'a NginxSetting, &'a NginxSetting)> {
@@ -175,31 +169,37 @@ pub fn contradiction<'a>(
 }
 
 /// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are not for nginx.
+// RENAME: split_settings
 pub fn settings_of(key: &str, value: &str) -> BTreeSet<NginxSetting> {
-    let split = key
-        .strip_prefix("nginx_")
-        .and_then(|rest| rest.split_once('_'));
-    let Some((block, _)) = split.filter(|(block, _)| BLOCKS.contains(block)) else {
+    let Some((block, _)) = split_key(key).filter(|(block, _)| BLOCKS.contains(block)) else {
         return BTreeSet::new();
     };
-    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut found = BTreeSet::new();
-    for (at, part) in value
-        .split(';')
-        .map(words)
-        .enumerate()
-        .filter(|(_, part)| !part.is_empty())
-    {
-        let (key, value) = match (at, part.split_once(' ')) {
+
+    let mut settings = BTreeSet::new();
+    for (index, part) in value.split(';').map(normalize_spaces).enumerate() {
+        if part.is_empty() {
+            continue;
+        }
+        // The key names the first directive. Each later part begins with its own directive.
+        let (key, value) = match (index, part.split_once(' ')) {
             (0, _) => (key.to_owned(), part),
             (_, Some((directive, value))) => {
                 (format!("nginx_{block}_{directive}"), value.to_owned())
             }
             (_, None) => (format!("nginx_{block}_{part}"), String::new()),
         };
-        found.insert(NginxSetting { key, value });
+        settings.insert(NginxSetting { key, value });
     }
-    found
+    settings
+}
+
+/// Splits `nginx_<block>_<directive>` into block and directive.
+fn split_key(key: &str) -> Option<(&str, &str)> {
+    key.strip_prefix("nginx_")?.split_once('_')
+}
+
+fn normalize_spaces(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 fn invalid(message: String) -> Fault {
@@ -212,16 +212,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_and_invalid_settings() {
+    fn parsing_normalizes_whitespace() {
         let dict = NginxSetting::parse("nginx_http_lua_shared_dict =  my_cache\t10m ").unwrap();
         assert_eq!(
             dict.to_string(),
             "nginx_http_lua_shared_dict = my_cache 10m"
         );
-        assert_eq!(
-            (dict.directive(), dict.shared_dict()),
-            ("lua_shared_dict", Some("my_cache"))
-        );
+        assert_eq!(dict.directive(), "lua_shared_dict");
+        assert_eq!(dict.shared_dict(), Some("my_cache"));
+    }
+
+    #[test]
+    fn malformed_and_reserved_settings_are_rejected() {
         for text in [
             "nginx_http_lua_shared_dict",
             "nginx_http_lua_shared_dict=",
@@ -247,24 +249,24 @@ mod tests {
 
     #[test]
     fn different_values_of_one_directive_contradict() {
-        let of = |text: &str| NginxSetting::parse(text).unwrap();
-        let small = of("nginx_http_lua_shared_dict=a 1m");
-        assert!(small.contradicts(&of("nginx_http_lua_shared_dict=a 2m")));
-        assert!(!small.contradicts(&of("nginx_http_lua_shared_dict=b 2m")));
+        let setting = |text: &str| NginxSetting::parse(text).unwrap();
+        let small = setting("nginx_http_lua_shared_dict=a 1m");
+        assert!(small.contradicts(&setting("nginx_http_lua_shared_dict=a 2m")));
+        assert!(!small.contradicts(&setting("nginx_http_lua_shared_dict=b 2m")));
         assert!(!small.contradicts(&small));
         assert!(
-            of("nginx_http_large_client_header_buffers=4 8k")
-                .contradicts(&of("nginx_http_large_client_header_buffers=4 16k"))
+            setting("nginx_http_large_client_header_buffers=4 8k")
+                .contradicts(&setting("nginx_http_large_client_header_buffers=4 16k"))
         );
     }
 
     #[test]
     fn one_line_may_hold_several_directives() {
-        let found = settings_of(
+        let settings = settings_of(
             "nginx_http_lua_shared_dict",
             "a  1m; lua_shared_dict b 2m ; etag off;",
         );
-        let texts: Vec<String> = found.iter().map(ToString::to_string).collect();
+        let texts: Vec<String> = settings.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,
             [

@@ -49,7 +49,7 @@ impl Probe {
 
         let mut headers: Vec<_> = headers
             .iter()
-            .map(|line| header(line))
+            .map(|line| parse_header(line))
             .collect::<Result<_, _>>()?;
         if !host.is_empty() {
             host.parse::<Authority>()
@@ -71,6 +71,8 @@ impl Probe {
         })
     }
 
+    /// Checks the status of Kong's response.
+    ///
     /// # Errors
     /// A sentence if `status` is not the expected one.
     pub fn check(&self, status: u16) -> Result<(), String> {
@@ -95,7 +97,7 @@ impl Probe {
     }
 }
 
-fn header(line: &str) -> Result<(String, String), Fault> {
+fn parse_header(line: &str) -> Result<(String, String), Fault> {
     let parsed = line.split_once(':').and_then(|(name, value)| {
         HeaderValue::from_str(value.trim()).ok()?;
         Some((
@@ -129,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_names_no_other_server_and_no_second_request() {
+    fn a_probe_with_a_url_a_line_break_or_a_malformed_part_is_rejected() {
         for (request, host, header, status) in [
             ("GET http://example.com/", "", "a: b", 0),
             ("GET @example.com/", "", "a: b", 0),
@@ -141,8 +143,8 @@ mod tests {
             ("GET /a", "", "a", 0),
             ("GET /a", "", "a: b", 99),
         ] {
-            let refused = Probe::parse(request, host, &[header.into()], status).unwrap_err();
-            assert_eq!(refused.code, Code::INVALID_ROLLOUT, "{request}");
+            let error = Probe::parse(request, host, &[header.into()], status).unwrap_err();
+            assert_eq!(error.code, Code::INVALID_ROLLOUT, "{request}");
         }
     }
 

@@ -1,4 +1,6 @@
-//! Why a node gets a release. That decides which limits the change may pass (I24).
+//! Why a node gets a release. The more urgent the purpose, the fewer limits delay the change.
+//!
+//! A rescue waits only where it would lose data, keep Kong from starting or override a hold (I24).
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,7 @@ use crate::version::kong_line;
 use crate::word_enum;
 
 /// The file of a release in Go that tells Kong the plugin's name, version and schema.
+// RENAME: DUMP_FILE
 pub const DUMP: &str = "kctl-dump.json";
 
 word_enum! {
@@ -53,6 +54,7 @@ word_enum! {
 
 impl Architecture {
     /// The name of this machine's processor, which may be none of the known ones.
+    // RENAME: native_name
     pub fn own_name() -> &'static str {
         match std::env::consts::ARCH {
             "x86_64" => Self::Amd64.as_str(),
@@ -61,6 +63,7 @@ impl Architecture {
         }
     }
 
+    // RENAME: native
     pub fn own() -> Option<Self> {
         Self::parse(Self::own_name())
     }
@@ -83,16 +86,18 @@ impl Architecture {
             .find(|architecture| architecture.executable(plugin) == path)
     }
 
-    /// Those that a release has an executable for; none for a release in Lua.
+    /// The architectures that a release has an executable for; none for a release in Lua.
     pub fn all_in<'a>(
         plugin: &PluginName,
         files: impl IntoIterator<Item = &'a FileEntry>,
     ) -> Vec<Self> {
         let paths: Vec<&String> = files.into_iter().map(|file| &file.path).collect();
-        let is_go = Runtime::of(paths.iter().copied()) == Runtime::Go;
+        if Runtime::of(paths.iter().copied()) != Runtime::Go {
+            return Vec::new();
+        }
         paths
             .into_iter()
-            .filter_map(|path| Self::of_executable(plugin, path).filter(|_| is_go))
+            .filter_map(|path| Self::of_executable(plugin, path))
             .collect()
     }
 

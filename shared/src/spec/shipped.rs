@@ -1,4 +1,4 @@
-//! What a node's Kong brings along.
+//! The rocks and Lua modules that come with a node's installation of Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ pub type KongRocks = BTreeMap<String, String>;
 
 /// What an agent found on its node. An empty part is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+// RENAME: KongLibraries
 pub struct Shipped {
     pub rocks: KongRocks,
     /// The modules of Kong, its bundled plugins, its libraries and OpenResty, without a final `.init`.

@@ -38,6 +38,7 @@ word_enum! {
 
 impl StepWord {
     /// What a node with this word does, as the end of a sentence.
+    // RENAME: describe_activity
     pub fn predicate(self) -> String {
         match self {
             Self::Pending => "has not started on it yet".to_owned(),

@@ -1,7 +1,11 @@
-//! What a node's clients got, over time. Every judgement of traffic reads this one measurement.
+//! A node's request and error counts over time. Every verdict on traffic is based on them.
 //!
-//! A timeline is a row of slices without gaps. Slices are merged as they age, so a day fits in a few kilobytes, and the last
-//! seconds stay sharp, as do those before the last reload. A reload always begins a slice.
+//! The agent appends samples to a [`Timeline`], a sequence of [`Slice`]s without gaps. Slices are
+//! merged as they age, so a day fits in a few kilobytes. The last seconds keep their full
+//! resolution, as do the seconds before the last reload. A reload always begins a slice.
+//!
+//! A slice stores only its length. Readers query a [`History`], which puts the slices on the
+//! reader's own clock.
 
 use std::iter::Sum;
 use std::ops::{AddAssign, Range};
@@ -18,11 +22,12 @@ const AGE_PER_LENGTH: u64 = 3;
 pub const MAX_SLICES: usize = 64;
 /// So many of the latest reloads keep their exact time.
 const EXACT_RELOADS: usize = 6;
-/// The end of a node's past, in milliseconds before a change. Trouble that began in it is not the change's.
+/// The last part of a node's baseline, in milliseconds before a change. Trouble that began in
+/// this time is not blamed on the change.
 pub const JUST_BEFORE_MS: u64 = 3_000;
 
 /// Workers that grow by less than these bytes, or by less than a quarter, are only warming up.
-const LEAST_GROWTH: u64 = 64 << 20;
+const MIN_GROWTH_BYTES: u64 = 64 << 20;
 /// Memory is compared over these milliseconds, and over the whole time since the last reload.
 const GROWTH_WINDOWS_MS: [u64; 3] = [60_000, 600_000, u64::MAX];
 
@@ -43,8 +48,9 @@ pub struct Counts {
     pub lua_errors: u64,
     /// Workers that ended abnormally.
     pub crashes: u64,
-    /// How often Kong told the number of its requests in flight, and the sum of these numbers.
+    /// How often the agent read the number of requests in flight from Kong.
     pub readings: u64,
+    /// The sum of these readings.
     pub in_flight: u64,
     /// For how long the agent waited for these readings. A request waits as long for a worker.
     pub waited_ms: u64,
@@ -106,6 +112,7 @@ impl Sum for Counts {
     }
 }
 
+/// One interval of a timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slice {
     pub counts: Counts,
@@ -128,7 +135,8 @@ impl Slice {
             .chain(next.least_in_flight)
             .min();
         self.is_reload |= next.is_reload;
-        (self.memory, self.has_old_workers) = (next.memory, next.has_old_workers);
+        self.memory = next.memory;
+        self.has_old_workers = next.has_old_workers;
     }
 }
 
@@ -155,33 +163,42 @@ impl Timeline {
         self.slices.push(slice);
         self.until = now;
 
-        let mut age = 0;
-        let mut reloads = 0;
-        let mut sharp_below = 0;
-        for at in (1..self.slices.len()).rev() {
-            let newer = self.slices[at];
-            reloads += usize::from(newer.is_reload);
-            let length = self.slices[at - 1].counts.ms + newer.counts.ms;
-            let longest = if age < sharp_below {
+        self.merge_aged_slices();
+        let excess = self.slices.len().saturating_sub(MAX_SLICES);
+        self.slices.drain(..excess);
+    }
+
+    /// Walks from the newest slice to the oldest, and merges neighbours that are short for their age.
+    fn merge_aged_slices(&mut self) {
+        let mut age_ms = 0;
+        let mut reloads_seen = 0;
+        // Slices younger than this keep their full resolution.
+        let mut full_resolution_age_ms = 0;
+
+        for index in (1..self.slices.len()).rev() {
+            let newer = self.slices[index];
+            reloads_seen += usize::from(newer.is_reload);
+            let begins_recent_reload = newer.is_reload && reloads_seen <= EXACT_RELOADS;
+            let merged_ms = self.slices[index - 1].counts.ms + newer.counts.ms;
+            let max_ms = if age_ms < full_resolution_age_ms {
                 SLICE_MS
             } else {
-                SLICE_MS.max(age / AGE_PER_LENGTH)
+                SLICE_MS.max(age_ms / AGE_PER_LENGTH)
             };
-            if length <= longest && !(newer.is_reload && reloads <= EXACT_RELOADS) {
-                self.slices.remove(at);
-                self.slices[at - 1].absorb(newer);
+
+            if merged_ms <= max_ms && !begins_recent_reload {
+                self.slices.remove(index);
+                self.slices[index - 1].absorb(newer);
             } else {
-                age += newer.counts.ms;
-                if newer.is_reload && reloads == 1 {
-                    sharp_below = age + JUST_BEFORE_MS;
+                age_ms += newer.counts.ms;
+                if newer.is_reload && reloads_seen == 1 {
+                    full_resolution_age_ms = age_ms + JUST_BEFORE_MS;
                 }
             }
         }
-        self.slices
-            .drain(..self.slices.len().saturating_sub(MAX_SLICES));
     }
 
-    /// The timeline on a clock that showed `until` at its end.
+    /// Puts the timeline on a clock by which its last slice ended at `until`.
     pub fn ending_at(&self, until: Timestamp) -> History<'_> {
         History {
             slices: &self.slices,
@@ -199,6 +216,7 @@ pub struct History<'a> {
 
 /// Memory of workers that keeps growing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: MemoryGrowth
 pub struct Growth {
     /// In bytes.
     pub from: u64,
@@ -211,38 +229,40 @@ impl<'a> History<'a> {
     pub fn spans(self) -> impl Iterator<Item = (Range<Timestamp>, &'a Slice)> {
         self.slices.iter().rev().scan(self.until, |end, slice| {
             let start = end.minus_ms(slice.counts.ms);
-            Some((start..std::mem::replace(end, start), slice))
+            let span = start..*end;
+            *end = start;
+            Some((span, slice))
         })
     }
 
     /// The slices whose middle lies in `times`, newest first.
     pub fn within(self, times: Range<Timestamp>) -> impl Iterator<Item = &'a Slice> {
-        let middles = self
-            .spans()
-            .map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice));
-        let begun = middles.skip_while(move |(middle, _)| *middle > times.end);
-        begun
+        self.spans()
+            .map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice))
+            .skip_while(move |(middle, _)| *middle > times.end)
             .take_while(move |(middle, _)| *middle >= times.start)
             .map(|(_, slice)| slice)
     }
 
+    /// Sums the slices whose middle lies in `times`.
     pub fn between(self, times: Range<Timestamp>) -> Counts {
         self.within(times).map(|slice| slice.counts).sum()
     }
 
     /// Like [`Self::between`], but a slice counts with the part of it that lies in `times`.
+    // RENAME: prorated_between
     pub fn spread(self, times: Range<Timestamp>) -> Counts {
-        let part = |(span, slice): (Range<Timestamp>, &Slice)| {
-            let inside = span.end.min(times.end).since(span.start.max(times.start));
+        let prorate = |(span, slice): (Range<Timestamp>, &Slice)| {
+            let overlap_ms = span.end.min(times.end).since(span.start.max(times.start));
             slice.counts.zip(slice.counts, |count, _| {
                 count
-                    .saturating_mul(inside)
+                    .saturating_mul(overlap_ms)
                     .div_ceil(slice.counts.ms.max(1))
             })
         };
         self.spans()
             .take_while(|(span, _)| span.end > times.start)
-            .map(part)
+            .map(prorate)
             .sum()
     }
 
@@ -257,14 +277,12 @@ impl<'a> History<'a> {
     /// Without the slices that end after `end`.
     #[must_use]
     pub fn up_to(self, end: Timestamp) -> Self {
-        let later = self.spans().take_while(|(span, _)| span.end > end);
-        let (count, until) = later.fold((0, self.until), |(count, _), (span, _)| {
-            (count + 1, span.start)
-        });
-        Self {
-            slices: &self.slices[..self.slices.len() - count],
-            until,
+        let mut history = self;
+        for (span, _) in self.spans().take_while(|(span, _)| span.end > end) {
+            history.slices = &history.slices[..history.slices.len() - 1];
+            history.until = span.start;
         }
+        history
     }
 
     /// When new workers took over, newest first.
@@ -275,40 +293,57 @@ impl<'a> History<'a> {
     }
 
     /// How the memory of the serving workers has grown, if it rose in each third of a window and still does.
+    // RENAME: find_memory_growth
     pub fn growth(self) -> Option<Growth> {
-        let serving = || self.spans().filter(|(_, slice)| slice.memory > 0);
-        let started = self
-            .reloads()
-            .next()
-            .or(serving().last().map(|(span, _)| span.start))?;
-        let before = serving()
-            .find(|(span, _)| span.end <= started)
-            .map_or(0, |(_, slice)| slice.memory);
-        // The first sample of the serving workers at or after that time.
-        let memory = |at: Timestamp| {
-            serving()
-                .take_while(|(span, _)| span.end >= at && span.start >= started)
-                .last()
-                .map(|(_, s)| s.memory)
-        };
+        let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
+        let workers_started = self.reloads().next().or(oldest_sample)?;
+        GROWTH_WINDOWS_MS
+            .into_iter()
+            .find_map(|window_ms| self.growth_within(window_ms, workers_started))
+    }
 
-        GROWTH_WINDOWS_MS.into_iter().find_map(|window| {
-            let ms = self.until.since(started).min(window);
-            let [from, first, second, to] =
-                [3, 2, 1, 0].map(|thirds| memory(self.until.minus_ms(ms / 3 * thirds)));
-            let from = from?;
-            let first = first?;
-            let second = second?;
-            let to = to?;
-            let grown = to.saturating_sub(from);
-            let is_steady = [(from, first), (first, second), (second, to)]
-                .iter()
-                .all(|(a, b)| *b > a + grown / 8);
-            // New workers first grow to the size of the former ones.
-            let is_beyond_warm_up = to > before + LEAST_GROWTH / 2 || grown > before;
-            (grown >= LEAST_GROWTH.max(from / 4) && is_steady && is_beyond_warm_up)
-                .then_some(Growth { from, to, ms })
-        })
+    fn growth_within(self, window_ms: u64, workers_started: Timestamp) -> Option<Growth> {
+        let ms = self.until.since(workers_started).min(window_ms);
+        let third_ms = ms / 3;
+        let from = self.memory_ago(3 * third_ms, workers_started)?;
+        let after_one_third = self.memory_ago(2 * third_ms, workers_started)?;
+        let after_two_thirds = self.memory_ago(third_ms, workers_started)?;
+        let to = self.memory_ago(0, workers_started)?;
+
+        let increase = to.saturating_sub(from);
+        let is_large = increase >= MIN_GROWTH_BYTES.max(from / 4);
+
+        // A leak rises in every third of the window, whereas a cache levels off once it is full.
+        let min_step = increase / 8;
+        let is_steady = [from, after_one_third, after_two_thirds, to]
+            .windows(2)
+            .all(|pair| pair[1] > pair[0] + min_step);
+
+        // New workers first grow to the size of the former ones.
+        let former_memory = self
+            .memory_samples()
+            .find(|(span, _)| span.end <= workers_started)
+            .map_or(0, |(_, memory)| memory);
+        let is_beyond_warm_up =
+            to > former_memory + MIN_GROWTH_BYTES / 2 || increase > former_memory;
+
+        (is_large && is_steady && is_beyond_warm_up).then_some(Growth { from, to, ms })
+    }
+
+    /// The oldest memory sample of the serving workers that is at most `ms` old.
+    fn memory_ago(self, ms: u64, workers_started: Timestamp) -> Option<u64> {
+        let time = self.until.minus_ms(ms);
+        self.memory_samples()
+            .take_while(|(span, _)| span.end >= time && span.start >= workers_started)
+            .last()
+            .map(|(_, memory)| memory)
+    }
+
+    /// The times and bytes of the slices that measured memory, newest first.
+    fn memory_samples(self) -> impl Iterator<Item = (Range<Timestamp>, u64)> {
+        self.spans()
+            .map(|(span, slice)| (span, slice.memory))
+            .filter(|(_, memory)| *memory > 0)
     }
 }
 
@@ -328,27 +363,34 @@ mod tests {
             let mut timeline = Timeline::default();
             let mut now = Timestamp(1_000);
             timeline.push(Slice::default(), now);
-            let mut all = 0;
-            let mut reload = None;
+            let mut total_requests = 0;
+            let mut last_reload = None;
+            let mut requests_before_reload = 0;
             for (ms, requests, is_reload) in samples {
-                all += requests;
-                reload = if is_reload { Some((now, 0)) } else { reload };
-                reload = reload.map(|(at, since)| (at, since + requests));
+                if is_reload {
+                    last_reload = Some(now);
+                    requests_before_reload = total_requests;
+                }
+                total_requests += requests;
                 now = now.plus_ms(ms);
-                timeline.push(Slice { counts: Counts { requests, ..Counts::default() }, is_reload, ..Slice::default() }, now);
+                let counts = Counts { requests, ..Counts::default() };
+                timeline.push(Slice { counts, is_reload, ..Slice::default() }, now);
             }
 
             let history = timeline.ending_at(now);
-            prop_assert_eq!(history.since(Timestamp(0)).requests, all);
-            let found = history.reloads().next().map(|at| (at, all - history.up_to(at).since(Timestamp(0)).requests));
-            prop_assert_eq!(found, reload);
+            prop_assert_eq!(history.since(Timestamp(0)).requests, total_requests);
+            prop_assert_eq!(history.reloads().next(), last_reload);
+            if let Some(reload) = last_reload {
+                let before_reload = history.up_to(reload).since(Timestamp(0));
+                prop_assert_eq!(before_reload.requests, requests_before_reload);
+            }
         }
     }
 
     #[test]
     fn only_memory_that_keeps_rising_counts_as_growth() {
         let leak: fn(u64) -> u64 = |second| 60 + 20 * second;
-        for (what, before, seconds, mebibytes, grows) in [
+        for (what, former_mebibytes, seconds, mebibytes, grows) in [
             ("a leak", 70, 5, leak, true),
             ("a slow leak", 70, 3_000, |second| 60 + second / 20, true),
             (
@@ -377,18 +419,18 @@ mod tests {
             let mut timeline = Timeline::default();
             timeline.push(
                 Slice {
-                    memory: before * MIB,
+                    memory: former_mebibytes * MIB,
                     ..Slice::default()
                 },
                 Timestamp(0),
             );
-            for half in 1..=2 * seconds {
+            for half_second in 1..=2 * seconds {
                 let slice = Slice {
-                    memory: mebibytes(half / 2) * MIB,
-                    is_reload: half == 1,
+                    memory: mebibytes(half_second / 2) * MIB,
+                    is_reload: half_second == 1,
                     ..Slice::default()
                 };
-                timeline.push(slice, Timestamp(half * 500));
+                timeline.push(slice, Timestamp(half_second * 500));
             }
             assert_eq!(
                 timeline.ending_at(timeline.until).growth().is_some(),

@@ -1,6 +1,8 @@
 //! What an agent sees of its Kong's traffic: what clients get, and the errors of plugins.
 //!
 //! The agent only counts. The leader decides whether a change has been watched for long enough, and whether it did harm.
+//!
+//! A *watch* is the time after a node loaded a release in which its errors and probes are checked.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use crate::timeline::Timeline;
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
-/// Stands in the words of an error for text that its request had too.
+/// Replaces the parts of an error message that also occur in the client's request.
 pub const SCRUBBED: &str = "…";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,9 +71,9 @@ pub struct LuaError {
     /// Relative to a Lua root where that is known; empty if Lua named no file.
     pub file: String,
     pub line: u32,
-    /// Lua's words for the latest error.
+    /// Lua's message for the latest error.
     pub words: String,
-    /// The beginning that the words of all these errors share, with `#` in place of numbers and ids.
+    /// The common prefix of the messages of all these errors, with `#` for numbers and ids.
     pub pattern: String,
     pub count: u64,
     /// When the present series of errors began, and its latest error, by the node's clock; `None` once it has ended.
@@ -79,34 +81,46 @@ pub struct LuaError {
     /// The latest error before that series.
     #[serde(default)]
     pub earlier: Option<Timestamp>,
-    /// These are exits of the release's plugin server, and `words` tell of the latest.
+    /// These are exits of the release's plugin server, and `words` describes the latest.
     #[serde(default)]
     pub is_exit: bool,
 }
 
 impl LuaError {
-    /// Whether `former` is the same error in another release. Lines move between releases, so the words decide. No exit is
-    /// excused by an earlier one: it harms all requests.
+    /// Whether `former` is the same error in another release. Lines move between releases, so the
+    /// messages decide. An exit of a plugin server always counts as new: it harms all requests.
     pub fn repeats(&self, former: &Self) -> bool {
-        let says_enough = !former.pattern.is_empty() || self.line == former.line;
-        (&self.plugin, &self.file) == (&former.plugin, &former.file)
+        let is_same_file = self.plugin == former.plugin && self.file == former.file;
+        // An empty pattern matches every message, so then the line must match.
+        let is_specific = !former.pattern.is_empty() || self.line == former.line;
+        is_same_file
             && !self.is_exit
-            && says_enough
+            && is_specific
             && (self.pattern.starts_with(&former.pattern) || self.is_scrubbed_from(former))
     }
 
     /// Whether this pattern is that of `other` with parts scrubbed. A client causes that by sending words of the error in its
     /// query, which must not make it another error.
     pub fn is_scrubbed_from(&self, other: &Self) -> bool {
-        let unmatched = || {
-            let (first, rest) = self.pattern.split_once(SCRUBBED)?;
-            let (middle, last) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
-            let between = other.pattern.strip_prefix(first)?.strip_suffix(last)?;
-            middle
-                .split(SCRUBBED)
-                .try_fold(between, |rest, part| Some(rest.split_once(part)?.1))
+        // Each `SCRUBBED` matches any text, like `*` in a glob.
+        let Some((prefix, rest)) = self.pattern.split_once(SCRUBBED) else {
+            return false;
         };
-        unmatched().is_some()
+        let (middle, suffix) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
+        let Some(mut remainder) = other
+            .pattern
+            .strip_prefix(prefix)
+            .and_then(|text| text.strip_suffix(suffix))
+        else {
+            return false;
+        };
+        for literal in middle.split(SCRUBBED) {
+            match remainder.split_once(literal) {
+                Some((_, after)) => remainder = after,
+                None => return false,
+            }
+        }
+        true
     }
 
     /// `file:line: words`.

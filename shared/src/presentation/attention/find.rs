@@ -1,9 +1,13 @@
-//! Finds every problem in an overview: of the control plane first, then of operations, then of nodes.
+//! Finds every problem in a [`StatusView`]: those of the control plane first, then of operations,
+//! groups and nodes.
+//!
+//! A problem is an error if something does not work, or will not after the next restart. All other
+//! problems are warnings. [`remedy`] words the fixes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::remedy::{self, group_flag};
-use super::{AttentionItem, Remedy, UNDO};
+use super::{AttentionItem, Remedy, Severity, UNDO};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
@@ -14,9 +18,14 @@ use crate::proto::v1::{
 };
 
 impl AttentionItem {
-    fn new(grave: bool, code: Code, message: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
+    fn new(
+        severity: Severity,
+        code: Code,
+        message: impl Into<String>,
+        remedy: impl Into<Remedy>,
+    ) -> Self {
         Self {
-            grave,
+            grave: severity == Severity::Error,
             code,
             node: None,
             subject: None,
@@ -26,7 +35,7 @@ impl AttentionItem {
         }
     }
 
-    fn about(self, subject: impl ToString) -> Self {
+    fn with_subject(self, subject: impl ToString) -> Self {
         Self {
             subject: Some(subject.to_string()),
             ..self
@@ -34,47 +43,52 @@ impl AttentionItem {
     }
 
     /// An empty text names no node.
-    fn on(self, node: &str) -> Self {
+    fn with_node(self, node: &str) -> Self {
         Self {
             node: (!node.is_empty()).then(|| node.to_owned()),
             ..self
         }
     }
 
-    fn detail(mut self, detail: String) -> Self {
+    fn with_detail(mut self, detail: String) -> Self {
         self.details.push(detail);
         self
     }
 }
 
 /// All problems, node by node; errors come before warnings.
+// RENAME: find_problems
 pub fn found(view: &StatusView) -> Vec<AttentionItem> {
-    let mut found: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
-    found.extend(
-        view.operations
-            .iter()
-            .flat_map(|operation| waiting(operation, &view.nodes)),
-    );
-    found.extend(
-        view.groups
-            .iter()
-            .filter_map(|group| configs_waiting(group, &view.nodes)),
-    );
-    found.extend(view.groups.iter().flat_map(failed_starts));
-    found.extend(kong_skew(view));
-    found.extend(kctl_skew(view));
-    found.extend(view.nodes.iter().flat_map(|n| node(n, &view.plugins)));
-    found.sort_by_key(AttentionItem::rank);
-    found
+    let mut items: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
+    for operation in &view.operations {
+        items.extend(find_operation_waits(operation, &view.nodes));
+    }
+    for group in &view.groups {
+        items.extend(find_config_wait(group, &view.nodes));
+    }
+    items.extend(view.groups.iter().flat_map(find_failed_starts));
+    items.extend(find_kong_skew(view));
+    items.extend(find_kctl_skew(view));
+    for node in &view.nodes {
+        items.extend(find_node_problems(node, &view.plugins));
+    }
+    items.sort_by_key(AttentionItem::sort_key);
+    items
 }
 
 /// Problems of the control plane. Without a quorum, only these can be found.
+// RENAME: find_member_problems
 pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
-    let mut found = Vec::new();
+    let mut items = Vec::new();
     if cluster.leader.is_none() {
         let message = "the control plane has no leader";
         let remedy = "wait a few seconds; then start the members that are down";
-        found.push(AttentionItem::new(true, Code::NO_LEADER, message, remedy));
+        items.push(AttentionItem::new(
+            Severity::Error,
+            Code::NO_LEADER,
+            message,
+            remedy,
+        ));
     }
     for member in cluster
         .members
@@ -83,24 +97,25 @@ pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
     {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
         let remedy = "on its machine: systemctl start kctl-control-plane";
-        found.push(
-            AttentionItem::new(false, Code::MEMBER_UNREACHABLE, message, remedy).about(member.id),
+        items.push(
+            AttentionItem::new(Severity::Warning, Code::MEMBER_UNREACHABLE, message, remedy)
+                .with_subject(member.id),
         );
     }
     for condition in &cluster.conditions {
         let code = Code::parse(&condition.code);
-        found.push(AttentionItem::new(
-            !is_mild(&code),
+        items.push(AttentionItem::new(
+            severity_of(&code),
             code.clone(),
             &condition.message,
             code.todo(),
         ));
     }
-    found
+    items
 }
 
 /// Whether an operation waits because work is in progress, which is no problem.
-fn is_work(reason: &str) -> bool {
+fn is_work_in_progress(reason: &str) -> bool {
     matches!(
         Code::parse(reason),
         Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC | Code::PROPAGATION
@@ -131,38 +146,48 @@ fn follows_from_outage(code: &Code) -> bool {
     )
 }
 
-fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item = AttentionItem> {
-    // An operation goes on by itself without a silent ephemeral node.
-    let passes = |w: &WaitingOn| {
-        w.reason == Code::AGENT_UNREACHABLE
-            && nodes.iter().any(|node| node.ephemeral && node.id == w.node)
-    };
-    let stuck = operation
-        .waiting_on
-        .iter()
-        .filter(move |w| !is_work(&w.reason) && !passes(w) && !is_for_listed_outage(w, nodes));
-    stuck.map(move |w: &WaitingOn| {
+/// Whether the wait is for an unreachable ephemeral node. The operation goes on without it.
+fn is_for_ephemeral_node(wait: &WaitingOn, nodes: &[NodeView]) -> bool {
+    wait.reason == Code::AGENT_UNREACHABLE
+        && nodes
+            .iter()
+            .any(|node| node.ephemeral && node.id == wait.node)
+}
+
+fn find_operation_waits(operation: &OperationView, nodes: &[NodeView]) -> Vec<AttentionItem> {
+    let mut items = Vec::new();
+    for wait in &operation.waiting_on {
+        if is_work_in_progress(&wait.reason)
+            || is_for_ephemeral_node(wait, nodes)
+            || is_for_listed_outage(wait, nodes)
+        {
+            continue;
+        }
         let plugins = operation.plugins.join(", ");
-        let why = if w.message.is_empty() {
-            &w.reason
+        let why = if wait.message.is_empty() {
+            &wait.reason
         } else {
-            &w.message
+            &wait.message
         };
         let message = format!("{} of {plugins} waits: {why}", operation.kind);
-        let remedy = remedy::waiting(&Code::parse(&w.reason), &operation.id);
-        let item = AttentionItem::new(false, Code::OPERATION_WAITING, message, remedy);
-        item.about(&operation.id)
-            .on(&w.node)
-            .detail(format!("reason: {}", w.reason))
-    })
+        let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.id);
+        items.push(
+            AttentionItem::new(Severity::Warning, Code::OPERATION_WAITING, message, remedy)
+                .with_subject(&operation.id)
+                .with_node(&wait.node)
+                .with_detail(format!("reason: {}", wait.reason)),
+        );
+    }
+    items
 }
 
 /// A revision of plugin configurations that does not get into Kong.
-fn configs_waiting(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionItem> {
-    let waiting = group
-        .configs_waiting
-        .as_ref()
-        .filter(|w| !is_work(&w.reason) && !is_for_listed_outage(w, nodes))?;
+fn find_config_wait(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionItem> {
+    let waiting = group.configs_waiting.as_ref()?;
+    if is_work_in_progress(&waiting.reason) || is_for_listed_outage(waiting, nodes) {
+        return None;
+    }
+
     let message = format!("plugin configurations wait: {}", waiting.message);
     let remedy = match Code::parse(&waiting.reason) {
         Code::GROUP_HELD => format!("kctl group unhold {}", group.name),
@@ -172,11 +197,11 @@ fn configs_waiting(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionIte
             group_flag(&group.name)
         ),
     };
-    let item = AttentionItem::new(false, Code::CONFIG_WAITING, message, remedy);
-    Some(item.about(&group.name).on(&waiting.node))
+    let item = AttentionItem::new(Severity::Warning, Code::CONFIG_WAITING, message, remedy);
+    Some(item.with_subject(&group.name).with_node(&waiting.node))
 }
 
-fn failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
+fn find_failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
     group.failed_starts.iter().map(|start| {
         let error = start.error.clone().unwrap_or_default();
         let kong = format!("Kong {}", start.kong_version);
@@ -187,15 +212,15 @@ fn failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
             release.trim_end(),
             error.message
         );
-        let remedy = remedy::failed_start(start, &Code::parse(&error.code), &group.name);
-        let item = AttentionItem::new(true, Code::START_FAILED, message, remedy);
-        item.about(&start.plugin)
-            .on(&start.node)
-            .detail(format!("reason: {}", error.code))
+        let remedy = remedy::for_failed_start(start, &Code::parse(&error.code), &group.name);
+        let item = AttentionItem::new(Severity::Error, Code::START_FAILED, message, remedy);
+        item.with_subject(&start.plugin)
+            .with_node(&start.node)
+            .with_detail(format!("reason: {}", error.code))
     })
 }
 
-fn kong_skew(view: &StatusView) -> Vec<AttentionItem> {
+fn find_kong_skew(view: &StatusView) -> Vec<AttentionItem> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in view.nodes.iter().filter(|n| !n.kong_version.is_empty()) {
         groups
@@ -203,68 +228,63 @@ fn kong_skew(view: &StatusView) -> Vec<AttentionItem> {
             .or_default()
             .insert(crate::version::kong_numbers(&node.kong_version));
     }
-    let skewed = groups
+    let mixed_groups = groups
         .into_iter()
         .filter(|(_, versions)| versions.len() > 1);
-    let of_group = skewed.map(|(group, versions)| {
+    let items = mixed_groups.map(|(group, versions)| {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("nodes of group {group} run different versions of Kong: {list}");
         let remedy =
             "run one version on all of them; until then a plugin may load on some of them only";
-        AttentionItem::new(false, Code::VERSION_SKEW, message, remedy).about(group)
+        AttentionItem::new(Severity::Warning, Code::VERSION_SKEW, message, remedy)
+            .with_subject(group)
     });
-    of_group.collect()
+    items.collect()
 }
 
 /// Members of different versions, and agents of another version than the leader.
-fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
+fn find_kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
     let Some(cluster) = &view.cluster else {
         return Vec::new();
     };
-    let known = || {
-        cluster
-            .members
-            .iter()
-            .filter(|member| !member.version.is_empty())
-    };
-    let Some(leader) = known().find(|member| Some(member.id) == cluster.leader) else {
+    let Some(leader) = cluster
+        .members
+        .iter()
+        .find(|member| Some(member.id) == cluster.leader && !member.version.is_empty())
+    else {
         return Vec::new();
     };
-    let skew = |message: String| {
-        AttentionItem::new(
-            false,
-            Code::VERSION_SKEW,
-            message,
-            "finish the upgrade: members first, one at a time, then agents",
-        )
-    };
 
-    let members = known().filter(|member| member.version != leader.version).map(|member| {
-        let id = member.id;
-        let level = cluster.feature_level;
-        let own = &member.version;
-        let leaders = &leader.version;
-        skew(format!(
-            "member {id} runs kctl {own}, the leader {leaders}; the cluster stays at feature level {level}"
-        ))
-        .about(id)
-    });
-    let agents = view
-        .nodes
-        .iter()
-        .filter(|n| !n.agent_version.is_empty() && n.agent_version != leader.version);
-    let agents = agents.map(|node| {
-        skew(format!(
-            "its agent runs kctl {}, the leader {}",
-            node.agent_version, leader.version
-        ))
-        .on(&node.id)
-    });
-    members.chain(agents).collect()
+    // An empty version is unknown, not different.
+    let mut items = Vec::new();
+    for member in &cluster.members {
+        if !member.version.is_empty() && member.version != leader.version {
+            let message = format!(
+                "member {} runs kctl {}, the leader {}; the cluster stays at feature level {}",
+                member.id, member.version, leader.version, cluster.feature_level
+            );
+            items.push(kctl_skew_item(message).with_subject(member.id));
+        }
+    }
+    for node in &view.nodes {
+        if !node.agent_version.is_empty() && node.agent_version != leader.version {
+            let message = format!(
+                "its agent runs kctl {}, the leader {}",
+                node.agent_version, leader.version
+            );
+            items.push(kctl_skew_item(message).with_node(&node.id));
+        }
+    }
+    items
 }
 
-/// That the node's agent does not report.
-fn silence(view: &NodeView) -> Option<AttentionItem> {
+fn kctl_skew_item(message: String) -> AttentionItem {
+    let remedy = "finish the upgrade: members first, one at a time, then agents";
+    AttentionItem::new(Severity::Warning, Code::VERSION_SKEW, message, remedy)
+}
+
+/// Returns a problem if the node's agent does not report.
+fn find_silent_agent(view: &NodeView) -> Option<AttentionItem> {
     let (code, message) = match NodeState::parse(&view.state) {
         NodeState::Lost if view.ephemeral => (
             Code::NODE_LOST,
@@ -281,97 +301,131 @@ fn silence(view: &NodeView) -> Option<AttentionItem> {
         ),
         _ => return None,
     };
-    let grave = code == Code::NODE_LOST && !view.ephemeral;
-    let remedy = remedy::silent(view, &code);
-    Some(AttentionItem::new(grave, code, message, remedy).on(&view.id))
+    let severity = if code == Code::NODE_LOST && !view.ephemeral {
+        Severity::Error
+    } else {
+        Severity::Warning
+    };
+    let remedy = remedy::for_silent_agent(view, &code);
+    Some(AttentionItem::new(severity, code, message, remedy).with_node(&view.id))
 }
 
-/// Problems of one node.
-fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
-    let mut found = Vec::from_iter(silence(view));
-    // What such a node last reported is probably about a Kong that has gone.
-    if view.ephemeral && !found.is_empty() {
-        return found;
+fn find_node_problems(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
+    let mut items = Vec::from_iter(find_silent_agent(node));
+    // The last report of a silent ephemeral node is probably about a Kong that has gone.
+    if node.ephemeral && !items.is_empty() {
+        return items;
     }
 
-    found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
-    for condition in &view.conditions {
-        let code = Code::parse(&condition.code);
-        // Planned conditions and mere notes are no problem.
-        let is_planned = matches!(
-            code,
-            Code::NODE_HELD
-                | Code::LEAVING
-                | Code::NO_DRAIN_HOOK
-                | Code::START_UNSEEN
-                | Code::FALLBACK_USED
-                | Code::SCRATCH_UNLICENSED
-        );
-        let is_listed = view
-            .errors
+    items.extend(
+        node.errors
             .iter()
-            .any(|error| error.ongoing && code_of(error) == code);
-        if is_planned || is_listed || code == Code::PLUGIN_THROWS {
+            .filter(|error| error.ongoing)
+            .map(plugin_error_item),
+    );
+    items.extend(find_conditions(node, plugins));
+    items.extend(find_plugin_failures(node, plugins, &items));
+    items.extend(find_old_workers(node));
+
+    if lacks_database(node) {
+        items.retain(|item| !follows_from_outage(&item.code));
+    }
+    for item in &mut items {
+        item.node = Some(node.id.clone());
+    }
+    items
+}
+
+/// The node's conditions, without those that its plugin errors already cover.
+fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
+    let mut items = Vec::new();
+    for condition in &node.conditions {
+        let code = Code::parse(&condition.code);
+        let is_plugin_error = code == Code::PLUGIN_THROWS
+            || node
+                .errors
+                .iter()
+                .any(|error| error.ongoing && code_of(error) == code);
+        if is_informational(&code) || is_plugin_error {
             continue;
         }
         let (message, remedy) = match condition.message.split_once(UNDO) {
             Some((message, undo)) => (message, undo.into()),
             None => (
                 condition.message.as_str(),
-                remedy::condition(plugins, view, &code, &condition.message),
+                remedy::for_condition(plugins, node, &code, &condition.message),
             ),
         };
-        found.push(condition_of(code, message, remedy));
+        items.push(condition_item(code, message, remedy));
     }
-    let said: BTreeSet<String> = found.iter().map(|t| t.code.to_string()).collect();
-    for plugin in view
-        .plugins
-        .iter()
-        .filter(|p| !p.code.is_empty() && !said.contains(&p.code))
-    {
+    items
+}
+
+/// Whether a condition is planned or merely a note, and so no problem.
+fn is_informational(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::NODE_HELD
+            | Code::LEAVING
+            | Code::NO_DRAIN_HOOK
+            | Code::START_UNSEEN
+            | Code::FALLBACK_USED
+            | Code::SCRATCH_UNLICENSED
+    )
+}
+
+/// Failures of the node's plugins whose code is not among `earlier_items`.
+fn find_plugin_failures(
+    node: &NodeView,
+    plugins: &[PluginView],
+    earlier_items: &[AttentionItem],
+) -> Vec<AttentionItem> {
+    let mut items = Vec::new();
+    for plugin in &node.plugins {
+        if plugin.code.is_empty() || earlier_items.iter().any(|item| plugin.code == item.code) {
+            continue;
+        }
         let code = Code::parse(&plugin.code);
-        let remedy = remedy::condition(plugins, view, &code, &plugin.message);
+        let remedy = remedy::for_condition(plugins, node, &code, &plugin.message);
         let message = format!("{}: {}", plugin.name, plugin.message);
-        let trouble = condition_of(code, &message, remedy).about(&plugin.name);
-        found.push(trouble.detail(format!("state on the node: {}", plugin.state)));
+        let item = condition_item(code, &message, remedy).with_subject(&plugin.name);
+        items.push(item.with_detail(format!("state on the node: {}", plugin.state)));
     }
-    if view.old_workers > 0 {
-        let workers = plural::count(view.old_workers, "worker");
-        let serve = plural::verb(view.old_workers, "serve");
-        let message = format!("{workers} of an earlier configuration still {serve} requests");
-        found.push(AttentionItem::new(
-            false,
-            Code::OLD_WORKERS,
-            message,
-            Code::OLD_WORKERS.todo(),
-        ));
+    items
+}
+
+fn find_old_workers(node: &NodeView) -> Option<AttentionItem> {
+    if node.old_workers == 0 {
+        return None;
     }
-    if lacks_database(view) {
-        found.retain(|trouble| !follows_from_outage(&trouble.code));
-    }
-    found
-        .iter_mut()
-        .for_each(|trouble| trouble.node = Some(view.id.clone()));
-    found
+    let workers = plural::count(node.old_workers, "worker");
+    let serve = plural::verb(node.old_workers, "serve");
+    let message = format!("{workers} of an earlier configuration still {serve} requests");
+    Some(AttentionItem::new(
+        Severity::Warning,
+        Code::OLD_WORKERS,
+        message,
+        Code::OLD_WORKERS.todo(),
+    ))
 }
 
 /// The message has no count, so that it is the same on all nodes.
-fn throws(error: &PluginErrorView) -> AttentionItem {
+fn plugin_error_item(error: &PluginErrorView) -> AttentionItem {
     let release = format!("{} {}", error.plugin, error.version);
-    let (does, counted) = if error.is_exit {
+    let (symptom, count_label) = if error.is_exit {
         ("crashes", "exits")
     } else {
         ("throws errors", "errors at this line")
     };
-    let message = format!("{} {does}: {}", release.trim_end(), error.message);
+    let message = format!("{} {symptom}: {}", release.trim_end(), error.message);
     let remedy = if error.fix.is_empty() {
         code_of(error).todo().to_owned()
     } else {
         error.fix.clone()
     };
-    let item = AttentionItem::new(true, code_of(error), message, remedy);
-    item.about(&error.plugin)
-        .detail(format!("{counted}: {}", error.count))
+    let item = AttentionItem::new(Severity::Error, code_of(error), message, remedy);
+    item.with_subject(&error.plugin)
+        .with_detail(format!("{count_label}: {}", error.count))
 }
 
 fn code_of(error: &PluginErrorView) -> Code {
@@ -382,9 +436,9 @@ fn code_of(error: &PluginErrorView) -> Code {
     }
 }
 
-/// Whether everything still works with this condition, also after a restart.
-fn is_mild(code: &Code) -> bool {
-    matches!(
+/// A condition is only a warning if everything still works with it, also after a restart.
+fn severity_of(code: &Code) -> Severity {
+    let is_warning = matches!(
         code,
         Code::CONF_NOT_IN_EFFECT
             | Code::PUT_BACK_DUE
@@ -404,13 +458,18 @@ fn is_mild(code: &Code) -> bool {
             | Code::AUTHORITY_EXPIRING
             | Code::CERTIFICATE_EXPIRING
             | Code::TOKEN_EXPIRING
-    ) || code.is_about(Topic::Configs)
+    ) || code.is_about(Topic::Configs);
+    if is_warning {
+        Severity::Warning
+    } else {
+        Severity::Error
+    }
 }
 
-fn condition_of(code: Code, message: &str, remedy: Remedy) -> AttentionItem {
+fn condition_item(code: Code, message: &str, remedy: Remedy) -> AttentionItem {
     let todo = code.entry().map(|entry| entry.todo.to_owned());
     AttentionItem {
         details: todo.into_iter().collect(),
-        ..AttentionItem::new(!is_mild(&code), code, message, remedy)
+        ..AttentionItem::new(severity_of(&code), code, message, remedy)
     }
 }

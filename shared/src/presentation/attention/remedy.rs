@@ -1,4 +1,5 @@
-//! The command that fixes a problem, as exact as the overview allows.
+//! Words the fix for each kind of problem. Where the cluster's status has the names of plugin,
+//! group or operation, the fix is a complete command; otherwise it has placeholders in capitals.
 
 use super::Remedy;
 use crate::codes::{Code, Topic};
@@ -6,9 +7,9 @@ use crate::node_state::NodeState;
 use crate::proto::v1::{FailedStartView, NodeView, PluginView};
 
 /// Finds and fixes most problems of a node.
-const ON_NODE: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
+const RUN_DOCTOR: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
 /// An ephemeral node is usually a container, which has no kong.conf and is replaced instead of repaired.
-const IN_CONTAINER: &str =
+const REPLACE_CONTAINER: &str =
     "replace the node; to find the cause first, run there: kctl doctor --local";
 
 impl From<&str> for Remedy {
@@ -29,7 +30,8 @@ impl From<String> for Remedy {
     }
 }
 
-pub fn silent(node: &NodeView, code: &Code) -> &'static str {
+/// The fix for a node whose agent does not report.
+pub fn for_silent_agent(node: &NodeView, code: &Code) -> &'static str {
     match code {
         _ if node.ephemeral => {
             "nothing: kctl forgets a node that has gone, and one that reports again catches up"
@@ -41,7 +43,7 @@ pub fn silent(node: &NodeView, code: &Code) -> &'static str {
 }
 
 /// The fix for a container of `group` whose Kong did not start for `reason`.
-pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
+pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
     let plugin = &start.plugin;
     let group = group_flag(group);
     let kong = if start.kong_version.is_empty() {
@@ -49,21 +51,25 @@ pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> Stri
     } else {
         &start.kong_version
     };
-    match (start.version.is_empty(), reason) {
-        (true, Code::IN_USE_NOT_ENABLED) => format!(
-            "kctl plugin install DIRECTORY-OF-{plugin} --all-nodes{group}, or delete its configurations in Kong"
-        ),
-        (true, _) => format!(
-            "{plugin} is not from kctl: go back to the former image, or correct the image or KONG_PLUGINS"
-        ),
-        (false, _) => format!(
+    // Only a plugin that kctl manages has a version here.
+    let is_managed = !start.version.is_empty();
+    if is_managed {
+        format!(
             "go back to the former image, or upgrade or remove {plugin}. To see what this Kong needs: kctl plugin lint --installed --kong {kong}{group}"
-        ),
+        )
+    } else if *reason == Code::IN_USE_NOT_ENABLED {
+        format!(
+            "kctl plugin install DIRECTORY-OF-{plugin} --all-nodes{group}, or delete its configurations in Kong"
+        )
+    } else {
+        format!(
+            "{plugin} is not from kctl: go back to the former image, or correct the image or KONG_PLUGINS"
+        )
     }
 }
 
 /// The fix for an operation that waits for `reason`.
-pub fn waiting(reason: &Code, operation: &str) -> Remedy {
+pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
     match reason {
         Code::NODE_HELD => Remedy {
             text: "kctl node unhold".into(),
@@ -93,10 +99,15 @@ pub fn group_flag(group: &str) -> String {
 }
 
 /// The fix for a condition of `node`. `plugins`: those of the whole cluster.
-pub fn condition(plugins: &[PluginView], node: &NodeView, code: &Code, message: &str) -> Remedy {
+pub fn for_condition(
+    plugins: &[PluginView],
+    node: &NodeView,
+    code: &Code,
+    message: &str,
+) -> Remedy {
     match code {
-        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => in_use(plugins, node, message),
-        Code::KONG_DOWN if node.ephemeral => IN_CONTAINER.into(),
+        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => for_plugin_in_use(plugins, node, message),
+        Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
         Code::KONG_DOWN => {
             "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF"
                 .into()
@@ -108,62 +119,75 @@ pub fn condition(plugins: &[PluginView], node: &NodeView, code: &Code, message: 
             group_flag(&node.group)
         )
         .into(),
-        Code::DATABASE_UNREACHABLE
-        | Code::ERROR_LOG_UNREADABLE
-        | Code::RENEWAL_FAILED
-        | Code::CERTIFICATE_EXPIRING => code.todo().into(),
-        Code::PLUGIN_SERVER_DOWN
-        | Code::WORKERS_CRASH
-        | Code::MEMORY_GROWS
-        | Code::ERRORS_ROSE
-        | Code::REQUESTS_SLOW => code.todo().into(),
-        Code::REPAIR_STOPPED => {
-            Remedy { text: "fix the cause, then: kctl node reconcile".into(), names_nodes: true }
-        }
+        Code::REPAIR_STOPPED => Remedy {
+            text: "fix the cause, then: kctl node reconcile".into(),
+            names_nodes: true,
+        },
         // With two running copies of an agent there is nothing to approve.
         Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
-        Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
-            Remedy { text: "kctl node approve".into(), names_nodes: true }
-        }
+        Code::EPOCH_CHANGED
+        | Code::NODE_ID_IN_USE
+        | Code::NODE_DECOMMISSIONED
+        | Code::AGENT_ROLLED_BACK => Remedy {
+            text: "kctl node approve".into(),
+            names_nodes: true,
+        },
         Code::CONFIG_DRIFT => format!(
             "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
             group_flag(&node.group),
             node.group
         )
         .into(),
-        code if code.is_about(Topic::Configs) => code.todo().into(),
-        Code::START_ENVIRONMENT_HIDDEN
-        | Code::MIGRATIONS_UNFINISHED
-        | Code::NO_PREFLIGHT
-        | Code::LEFT_OVER
-        | Code::AWAITS_START
-        | Code::MIGRATIONS_NOT_OURS
-        | Code::NGINX_CONF_DIFFERS
-        | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),
-        _ if node.ephemeral => IN_CONTAINER.into(),
-        _ => ON_NODE.into(),
+        code if has_fix_in_catalogue(code) => code.todo().into(),
+        _ if node.ephemeral => REPLACE_CONTAINER.into(),
+        _ => RUN_DOCTOR.into(),
     }
 }
 
+/// Whether to show the catalogue's advice for a condition, instead of suggesting the doctor.
+fn has_fix_in_catalogue(code: &Code) -> bool {
+    code.is_about(Topic::Configs)
+        || matches!(
+            code,
+            Code::DATABASE_UNREACHABLE
+                | Code::ERROR_LOG_UNREADABLE
+                | Code::RENEWAL_FAILED
+                | Code::CERTIFICATE_EXPIRING
+                | Code::PLUGIN_SERVER_DOWN
+                | Code::WORKERS_CRASH
+                | Code::MEMORY_GROWS
+                | Code::ERRORS_ROSE
+                | Code::REQUESTS_SLOW
+                | Code::START_ENVIRONMENT_HIDDEN
+                | Code::MIGRATIONS_UNFINISHED
+                | Code::NO_PREFLIGHT
+                | Code::LEFT_OVER
+                | Code::AWAITS_START
+                | Code::MIGRATIONS_NOT_OURS
+                | Code::NGINX_CONF_DIFFERS
+                | Code::REFERENCED_AFTER_REMOVAL
+        )
+}
+
 /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
-fn in_use(plugins: &[PluginView], node: &NodeView, message: &str) -> Remedy {
+fn for_plugin_in_use(plugins: &[PluginView], node: &NodeView, message: &str) -> Remedy {
     let mut words = message.split(|c: char| c == ',' || c.is_whitespace());
     let named = |plugin: &PluginView| words.clone().any(|word| word == plugin.name);
-    let kctls: Vec<&str> = plugins
+    let managed_plugins: Vec<&str> = plugins
         .iter()
         .filter(|p| p.group == node.group && named(p) && p.nodes_enabled > 0)
         .map(|p| p.name.as_str())
         .collect();
     let group = group_flag(&node.group);
-    match (kctls.as_slice(), words.next()) {
+    match (managed_plugins.as_slice(), words.next()) {
         ([], Some(name)) if !name.is_empty() => format!(
             "kctl plugin install DIRECTORY-OF-{name} --all-nodes{group}, or delete its configurations in Kong"
         )
         .into(),
-        ([], _) => ON_NODE.into(),
+        ([], _) => RUN_DOCTOR.into(),
         (names, _) => {
-            let each = names.iter().map(|name| format!("kctl plugin enable {name} --all-nodes{group}"));
-            each.collect::<Vec<_>>().join(" && ").into()
+            let commands = names.iter().map(|name| format!("kctl plugin enable {name} --all-nodes{group}"));
+            commands.collect::<Vec<_>>().join(" && ").into()
         }
     }
 }

@@ -1,6 +1,9 @@
-//! Probes and reports of traffic.
+//! Converts probes and traffic reports to protobuf and back.
+//!
+//! In `message!`, the first list has the fields that struct and message share. `to_wire` fills the
+//! message's other fields, and `from_wire` the struct's. See [`super::wire`].
 
-use super::bad;
+use super::bad_message;
 use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
 use crate::name::PluginName;
@@ -13,13 +16,13 @@ use crate::traffic::{LuaError, TrafficReport, Watch};
 impl TryFrom<&v1::Probe> for Probe {
     type Error = Fault;
 
-    fn try_from(p: &v1::Probe) -> Result<Self, Fault> {
-        Self::parse(&p.request, &p.host, &p.headers, p.status)
+    fn try_from(proto: &v1::Probe) -> Result<Self, Fault> {
+        Self::parse(&proto.request, &proto.host, &proto.headers, proto.status)
     }
 }
 
 impl Wire<pb::Probe> for Probe {
-    fn write(&self) -> pb::Probe {
+    fn to_wire(&self) -> pb::Probe {
         pb::Probe {
             method: self.method.clone(),
             path: self.path.clone(),
@@ -33,19 +36,24 @@ impl Wire<pb::Probe> for Probe {
         }
     }
 
-    fn read(p: pb::Probe) -> Result<Self, Fault> {
+    fn from_wire(proto: pb::Probe) -> Result<Self, Fault> {
+        // `parse` validates only method and status here; path and headers are copied below.
         let probe = Self::parse(
-            &format!("{} /", p.method),
+            &format!("{} /", proto.method),
             "",
             &[],
-            p.status.unwrap_or_default(),
+            proto.status.unwrap_or_default(),
         )?;
-        if !p.path.starts_with('/') {
-            return Err(bad("probe", "its path does not begin with /"));
+        if !proto.path.starts_with('/') {
+            return Err(bad_message("probe", "its path does not begin with /"));
         }
         Ok(Self {
-            path: p.path,
-            headers: p.headers.into_iter().map(|h| (h.name, h.value)).collect(),
+            path: proto.path,
+            headers: proto
+                .headers
+                .into_iter()
+                .map(|h| (h.name, h.value))
+                .collect(),
             ..probe
         })
     }
@@ -55,19 +63,24 @@ entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 
 message! {
     TrafficReport { busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms }
-    write(r) { until_ms: r.timeline.until.0, slices: r.timeline.slices.write() }
-    read(m) {
+    to_wire(report) { until_ms: report.timeline.until.0, slices: report.timeline.slices.to_wire() }
+    from_wire(proto) {
         timeline: Timeline {
-            until: Timestamp(m.until_ms),
-            slices: Wire::read(m.slices[m.slices.len().saturating_sub(MAX_SLICES)..].to_vec())?,
+            until: Timestamp(proto.until_ms),
+            slices: Wire::from_wire(newest_slices(&proto.slices))?,
         },
     }
 }
 
+/// Bounds the length of a timeline, however many slices the agent sent.
+fn newest_slices(slices: &[pb::Slice]) -> Vec<pb::Slice> {
+    slices[slices.len().saturating_sub(MAX_SLICES)..].to_vec()
+}
+
 message! {
     Watch { grant, configured, watched_ms, requests, errors, probes_passed, probe_failure }
-    write(w) { plugin: String::new() }
-    read(m) {}
+    to_wire(watch) { plugin: String::new() }
+    from_wire(proto) {}
 }
 
 entry!(Watch {
@@ -77,47 +90,47 @@ entry!(Watch {
 
 message! {
     Slice { least_in_flight, memory, is_reload, has_old_workers }
-    write(s) {
-        ms: s.counts.ms,
-        requests: s.counts.requests,
-        successes: s.counts.successes,
-        client_errors: s.counts.client_errors,
-        server_errors: s.counts.server_errors,
-        upstream_errors: s.counts.upstream_errors,
-        lua_errors: s.counts.lua_errors,
-        crashes: s.counts.crashes,
-        readings: s.counts.readings,
-        in_flight: s.counts.in_flight,
-        waited_ms: s.counts.waited_ms,
-        outage_ms: s.counts.outage_ms,
+    to_wire(slice) {
+        ms: slice.counts.ms,
+        requests: slice.counts.requests,
+        successes: slice.counts.successes,
+        client_errors: slice.counts.client_errors,
+        server_errors: slice.counts.server_errors,
+        upstream_errors: slice.counts.upstream_errors,
+        lua_errors: slice.counts.lua_errors,
+        crashes: slice.counts.crashes,
+        readings: slice.counts.readings,
+        in_flight: slice.counts.in_flight,
+        waited_ms: slice.counts.waited_ms,
+        outage_ms: slice.counts.outage_ms,
     }
-    read(m) {
+    from_wire(proto) {
         counts: Counts {
-            ms: m.ms,
-            requests: m.requests,
-            successes: m.successes,
-            client_errors: m.client_errors,
-            server_errors: m.server_errors,
-            upstream_errors: m.upstream_errors,
-            lua_errors: m.lua_errors,
-            crashes: m.crashes,
-            readings: m.readings,
-            in_flight: m.in_flight,
-            waited_ms: m.waited_ms,
-            outage_ms: m.outage_ms,
+            ms: proto.ms,
+            requests: proto.requests,
+            successes: proto.successes,
+            client_errors: proto.client_errors,
+            server_errors: proto.server_errors,
+            upstream_errors: proto.upstream_errors,
+            lua_errors: proto.lua_errors,
+            crashes: proto.crashes,
+            readings: proto.readings,
+            in_flight: proto.in_flight,
+            waited_ms: proto.waited_ms,
+            outage_ms: proto.outage_ms,
         },
     }
 }
 
 message! {
     LuaError { plugin, release, file, line, words, pattern, count, is_exit }
-    write(e) {
-        first_ms: e.ongoing.map(|(first, _)| first.0),
-        latest_ms: e.ongoing.map(|(_, latest)| latest.0),
-        earlier_ms: e.earlier.map(|at| at.0),
+    to_wire(error) {
+        first_ms: error.ongoing.map(|(first, _)| first.0),
+        latest_ms: error.ongoing.map(|(_, latest)| latest.0),
+        earlier_ms: error.earlier.map(|at| at.0),
     }
-    read(m) {
-        ongoing: m.first_ms.map(Timestamp).zip(m.latest_ms.map(Timestamp)),
-        earlier: m.earlier_ms.map(Timestamp),
+    from_wire(proto) {
+        ongoing: proto.first_ms.map(Timestamp).zip(proto.latest_ms.map(Timestamp)),
+        earlier: proto.earlier_ms.map(Timestamp),
     }
 }

@@ -1,8 +1,11 @@
-//! How values, collections and structs are written as fields of protobuf messages, and read from them.
+//! The traits and macros that convert domain types to protobuf and back.
+//!
+//! [`Wire`] is implemented for scalars and collections here. `message!` implements it for a struct,
+//! field by field. Maps travel as repeated messages, each of which is an [`Entry`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bad;
+use super::bad_message;
 use crate::codes::Code;
 use crate::digest::Digest;
 use crate::fault::Fault;
@@ -10,10 +13,10 @@ use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
 use crate::spec::{KongRole, KongState, Purpose, Stage, StepWord};
 
-/// A value that travels as `P`.
+/// A domain value whose protobuf form has the type `P`.
 pub(super) trait Wire<P>: Sized {
-    fn write(&self) -> P;
-    fn read(field: P) -> Result<Self, Fault>;
+    fn to_wire(&self) -> P;
+    fn from_wire(field: P) -> Result<Self, Fault>;
 }
 
 /// A message that is one entry of a map.
@@ -24,39 +27,47 @@ pub(super) trait Entry<K, V> {
 
 /// Converts a struct to and from the message of the same name. The listed fields have the same name in both. The two blocks
 /// give the other fields of the message and of the struct. A missing message is read as an empty one.
+///
+/// ```text
+/// message! {
+///     Entity { id, scope, target, workspace }
+///     to_wire(entity) {}
+///     from_wire(proto) { body: String::new() }
+/// }
+/// ```
 macro_rules! message {
     ($name:ident { $($field:ident),+ $(,)? }) => {
-        message!($name { $($field),+ } write(value) {} read(message) {});
+        message!($name { $($field),+ } to_wire(value) {} from_wire(message) {});
     };
     (
         $name:ident { $($field:ident),+ $(,)? }
-        write($value:ident) { $($written:tt)* }
-        read($message:ident) { $($read:tt)* }
+        to_wire($value:ident) { $($message_fields:tt)* }
+        from_wire($message:ident) { $($struct_fields:tt)* }
     ) => {
         impl Wire<pb::$name> for $name {
-            fn write(&self) -> pb::$name {
+            fn to_wire(&self) -> pb::$name {
                 let $value = self;
-                pb::$name { $($field: $value.$field.write(),)+ $($written)* }
+                pb::$name { $($field: $value.$field.to_wire(),)+ $($message_fields)* }
             }
 
-            fn read($message: pb::$name) -> Result<Self, Fault> {
-                Ok(Self { $($field: Wire::read($message.$field)?,)+ $($read)* })
+            fn from_wire($message: pb::$name) -> Result<Self, Fault> {
+                Ok(Self { $($field: Wire::from_wire($message.$field)?,)+ $($struct_fields)* })
             }
         }
 
         impl From<&$name> for pb::$name {
             fn from(value: &$name) -> Self {
-                value.write()
+                value.to_wire()
             }
         }
 
         impl Wire<Option<pb::$name>> for $name {
-            fn write(&self) -> Option<pb::$name> {
-                Some(self.write())
+            fn to_wire(&self) -> Option<pb::$name> {
+                Some(self.to_wire())
             }
 
-            fn read(message: Option<pb::$name>) -> Result<Self, Fault> {
-                Self::read(message.unwrap_or_default())
+            fn from_wire(message: Option<pb::$name>) -> Result<Self, Fault> {
+                Self::from_wire(message.unwrap_or_default())
             }
         }
     };
@@ -64,33 +75,33 @@ macro_rules! message {
 
 /// Makes a message the [`Entry`] of a map. Its value is another field, or all its other fields.
 macro_rules! entry {
-    ($name:ident { $key:ident: $k:ty, $value:ident: $v:ty }) => {
-        impl Entry<$k, $v> for pb::$name {
-            fn join(key: &$k, value: &$v) -> Self {
+    ($name:ident { $key:ident: $key_type:ty, $value:ident: $value_type:ty }) => {
+        impl Entry<$key_type, $value_type> for pb::$name {
+            fn join(key: &$key_type, value: &$value_type) -> Self {
                 Self {
-                    $key: key.write(),
-                    $value: value.write(),
+                    $key: key.to_wire(),
+                    $value: value.to_wire(),
                 }
             }
 
-            fn split(self) -> Result<($k, $v), Fault> {
-                Ok((Wire::read(self.$key)?, Wire::read(self.$value)?))
+            fn split(self) -> Result<($key_type, $value_type), Fault> {
+                Ok((Wire::from_wire(self.$key)?, Wire::from_wire(self.$value)?))
             }
         }
     };
-    ($name:ident { $key:ident: $k:ty, .. }) => {
-        impl Entry<$k, $name> for pb::$name {
-            fn join(key: &$k, value: &$name) -> Self {
+    ($name:ident { $key:ident: $key_type:ty, .. }) => {
+        impl Entry<$key_type, $name> for pb::$name {
+            fn join(key: &$key_type, value: &$name) -> Self {
                 Self {
-                    $key: key.write(),
-                    ..value.write()
+                    $key: key.to_wire(),
+                    ..value.to_wire()
                 }
             }
 
-            fn split(mut self) -> Result<($k, $name), Fault> {
+            fn split(mut self) -> Result<($key_type, $name), Fault> {
                 let key = std::mem::take(&mut self.$key);
-                let value = Wire::read(self)?;
-                Ok((Wire::read(key)?, value))
+                let value = Wire::from_wire(self)?;
+                Ok((Wire::from_wire(key)?, value))
             }
         }
     };
@@ -98,16 +109,16 @@ macro_rules! entry {
 
 pub(super) use {entry, message};
 
-/// Values that travel as one field: how each is written, and how it is read.
+/// Implements [`Wire`] for single values. Each line is `DOMAIN as PROTOBUF: to_wire, from_wire;`.
 macro_rules! scalars {
-    ($($value:ty as $wire:ty: $write:path, |$field:ident| $read:expr;)+) => { $(
+    ($($value:ty as $wire:ty: $to_wire:path, |$field:ident| $from_wire:expr;)+) => { $(
         impl Wire<$wire> for $value {
-            fn write(&self) -> $wire {
-                $write(self)
+            fn to_wire(&self) -> $wire {
+                $to_wire(self)
             }
 
-            fn read($field: $wire) -> Result<Self, Fault> {
-                $read
+            fn from_wire($field: $wire) -> Result<Self, Fault> {
+                $from_wire
             }
         }
     )+ };
@@ -119,71 +130,75 @@ scalars! {
     u64 as u64: Clone::clone, |field| Ok(field);
     String as String: Clone::clone, |field| Ok(field);
     Code as String: ToString::to_string, |text| Ok(Code::parse(&text));
-    Digest as String: ToString::to_string, |text| text.parse().map_err(|e| bad("digest", e));
+    Digest as String: ToString::to_string, |text| text.parse().map_err(|e| bad_message("digest", e));
     KongRole as String: ToString::to_string, |text| Ok(KongRole::parse(&text));
     KongState as String: ToString::to_string, |text| Ok(KongState::parse(&text).unwrap_or_default());
-    NodeId as String: ToString::to_string, |text| NodeId::parse(&text).map_err(|e| bad("node id", e.message));
+    NodeId as String: ToString::to_string, |text| NodeId::parse(&text).map_err(|e| bad_message("node id", e.message));
     OperationId as String: ToString::to_string, |text| Ok(OperationId::new(text));
-    PluginName as String: ToString::to_string, |text| PluginName::parse(&text).map_err(|e| bad("plugin name", e.message));
+    PluginName as String: ToString::to_string, |text| PluginName::parse(&text).map_err(|e| bad_message("plugin name", e.message));
     Purpose as String: ToString::to_string, |text| Ok(Purpose::parse(&text).unwrap_or_default());
-    Stage as String: ToString::to_string, |text| Stage::parse(&text).ok_or_else(|| bad("stage", text));
+    Stage as String: ToString::to_string, |text| Stage::parse(&text).ok_or_else(|| bad_message("stage", text));
     StepWord as String: ToString::to_string, |text| Ok(StepWord::parse(&text).unwrap_or_default());
 }
 
 impl<P, T: Wire<P>> Wire<Option<P>> for Option<T> {
-    fn write(&self) -> Option<P> {
-        self.as_ref().map(T::write)
+    fn to_wire(&self) -> Option<P> {
+        self.as_ref().map(T::to_wire)
     }
 
-    fn read(field: Option<P>) -> Result<Self, Fault> {
-        field.map(T::read).transpose()
+    fn from_wire(field: Option<P>) -> Result<Self, Fault> {
+        field.map(T::from_wire).transpose()
     }
 }
 
 /// An empty text stands for no value.
 impl<T: Wire<String>> Wire<String> for Option<T> {
-    fn write(&self) -> String {
-        self.as_ref().map(T::write).unwrap_or_default()
+    fn to_wire(&self) -> String {
+        self.as_ref().map(T::to_wire).unwrap_or_default()
     }
 
-    fn read(text: String) -> Result<Self, Fault> {
-        (!text.is_empty()).then(|| T::read(text)).transpose()
+    fn from_wire(text: String) -> Result<Self, Fault> {
+        if text.is_empty() {
+            Ok(None)
+        } else {
+            T::from_wire(text).map(Some)
+        }
     }
 }
 
 impl<P, T: Wire<P>> Wire<Vec<P>> for Vec<T> {
-    fn write(&self) -> Vec<P> {
-        self.iter().map(T::write).collect()
+    fn to_wire(&self) -> Vec<P> {
+        self.iter().map(T::to_wire).collect()
     }
 
-    fn read(field: Vec<P>) -> Result<Self, Fault> {
+    fn from_wire(field: Vec<P>) -> Result<Self, Fault> {
         // The leader keeps the lists of thousands of nodes, and `collect` would leave spare room in each.
         let mut values = Self::with_capacity(field.len());
         for item in field {
-            values.push(T::read(item)?);
+            values.push(T::from_wire(item)?);
         }
         Ok(values)
     }
 }
 
 impl<P, T: Wire<P> + Ord> Wire<Vec<P>> for BTreeSet<T> {
-    fn write(&self) -> Vec<P> {
-        self.iter().map(T::write).collect()
+    fn to_wire(&self) -> Vec<P> {
+        self.iter().map(T::to_wire).collect()
     }
 
-    fn read(field: Vec<P>) -> Result<Self, Fault> {
-        field.into_iter().map(T::read).collect()
+    fn from_wire(field: Vec<P>) -> Result<Self, Fault> {
+        field.into_iter().map(T::from_wire).collect()
     }
 }
 
 impl<P: Entry<K, V>, K: Ord, V> Wire<Vec<P>> for BTreeMap<K, V> {
-    fn write(&self) -> Vec<P> {
+    fn to_wire(&self) -> Vec<P> {
         self.iter()
             .map(|(key, value)| P::join(key, value))
             .collect()
     }
 
-    fn read(field: Vec<P>) -> Result<Self, Fault> {
+    fn from_wire(field: Vec<P>) -> Result<Self, Fault> {
         field.into_iter().map(P::split).collect()
     }
 }

@@ -1,0 +1,219 @@
+//! The desired state of a node, which the leader computes and sends to the node's agent.
+//!
+//! The agent recomputes [`NodeSpec::hash`] and rejects a spec whose hash differs. So a new field
+//! must stay out of the hash, or [`NodeSpec::at_level`] must remove it for older agents.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{Grant, Purpose, ReleaseRef, Runtime};
+use crate::configs::{ConfigTask, Finishing, SecretFields};
+use crate::digest::Digest;
+use crate::fault::Fault;
+use crate::level::Level;
+use crate::name::{NodeId, PluginName};
+use crate::operation_id::OperationId;
+use crate::probe::Probe;
+
+/// The desired state of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSpec {
+    pub node: NodeId,
+    /// Epoch of the cluster. It changes when the cluster is restored from a backup. The agent rejects specs of another
+    /// epoch.
+    pub epoch: u64,
+    /// Epoch of the node's former cluster, if the node was approved to move from there to `epoch`.
+    #[serde(default)]
+    pub supersedes: Option<u64>,
+    /// Log index of the last entry that changed any spec. The agent rejects a lower one.
+    pub generation: u64,
+    pub plugins: BTreeMap<PluginName, PluginSpec>,
+    pub task: Option<EntityTask>,
+    /// Set while the node is held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<HoldSpec>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configs: Option<ConfigTask>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: SecretFields,
+    #[serde(default, skip_serializing_if = "SignaturePolicy::is_empty")]
+    pub signed: SignaturePolicy,
+    /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash can leave it out, and
+    /// agents that cannot watch accept the spec.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub watch: BTreeMap<PluginName, Vec<Probe>>,
+    /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The hash leaves it out too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub released: bool,
+    /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like `watch`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub purposes: BTreeMap<PluginName, Purpose>,
+    /// Plugins whose operations wait only for their configurations. A plugin is added only with a
+    /// new grant for `configs`, so the hash leaves this out too.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub finishing: Finishing,
+}
+
+/// Who may sign releases, and the signatures of those that the spec names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignaturePolicy {
+    /// Public keys. If there are any, the agent uses only releases that one of them signed.
+    pub keys: BTreeSet<String>,
+    pub signatures: BTreeMap<Digest, BTreeSet<String>>,
+}
+
+impl SignaturePolicy {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.signatures.is_empty()
+    }
+
+    /// Checks a release against these keys and, if there are any, also against the node's `node_keys`.
+    ///
+    /// # Errors
+    /// As [`crate::signature::check`].
+    pub fn check(
+        &self,
+        node_keys: &BTreeSet<String>,
+        plugin: &PluginName,
+        digest: &Digest,
+    ) -> Result<(), Fault> {
+        let signatures = || {
+            self.signatures
+                .get(digest)
+                .into_iter()
+                .flatten()
+                .map(String::as_str)
+        };
+        crate::signature::check(node_keys, signatures(), plugin, digest)?;
+        crate::signature::check(&self.keys, signatures(), plugin, digest)
+    }
+}
+
+/// A hold on a node: its agent begins no change, but finishes the changes and rollbacks that it
+/// has begun.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldSpec {
+    /// The node is also taken out of its load balancer.
+    pub drain: bool,
+}
+
+impl NodeSpec {
+    /// A spec that asks for nothing.
+    pub fn empty(node: NodeId, epoch: u64, generation: u64) -> Self {
+        Self {
+            node,
+            epoch,
+            supersedes: None,
+            generation,
+            plugins: BTreeMap::new(),
+            task: None,
+            hold: None,
+            configs: None,
+            secrets: BTreeMap::new(),
+            signed: Default::default(),
+            watch: Default::default(),
+            released: false,
+            purposes: BTreeMap::new(),
+            finishing: BTreeMap::new(),
+        }
+    }
+
+    pub fn purpose(&self, plugin: &PluginName) -> Purpose {
+        self.purposes.get(plugin).copied().unwrap_or_default()
+    }
+
+    /// The spec without the parts that an agent of `level` does not know. It would compute another hash and reject the spec.
+    #[must_use]
+    pub fn at_level(mut self, level: Level) -> Self {
+        if level < Level::TWO {
+            self.configs = None;
+            self.secrets = SecretFields::new();
+            self.signed = SignaturePolicy::default();
+            for plugin in self.plugins.values_mut() {
+                plugin.force_config = false;
+            }
+        }
+        if level < Level::FOUR {
+            // Such an agent then rejects the artifact of a release in Go, and follows the rest of the spec.
+            for plugin in self.plugins.values_mut() {
+                let as_lua = |release| ReleaseRef {
+                    runtime: Runtime::Lua,
+                    ..release
+                };
+                plugin.enabled = plugin.enabled.take().map(as_lua);
+                plugin.preflight = plugin.preflight.take().map(as_lua);
+                plugin.staged = std::mem::take(&mut plugin.staged)
+                    .into_iter()
+                    .map(as_lua)
+                    .collect();
+            }
+        }
+        self
+    }
+
+    /// Hash over everything but the generation, hex: equal hash, equal spec.
+    pub fn hash(&self) -> String {
+        let mut hasher = Sha256::new();
+        let body = (&self.node, self.epoch, &self.plugins, &self.task);
+        // Ordered maps and no floats: the encoding is deterministic and cannot fail.
+        hasher.update(serde_json::to_vec(&body).unwrap_or_default());
+
+        // Later additions are hashed only if present, so that a spec without them keeps the hash
+        // that older releases compute.
+        if let Some(hold) = &self.hold {
+            hasher.update(serde_json::to_vec(hold).unwrap_or_default());
+        }
+        if let Some(configs) = &self.configs {
+            hasher.update(serde_json::to_vec(configs).unwrap_or_default());
+        }
+        if !self.secrets.is_empty() {
+            hasher.update(serde_json::to_vec(&self.secrets).unwrap_or_default());
+        }
+        if !self.signed.is_empty() {
+            hasher.update(serde_json::to_vec(&self.signed).unwrap_or_default());
+        }
+        Digest(hasher.finalize().into()).hex()
+    }
+}
+
+/// The desired state of one plugin on a node. The agent does not touch plugins that the spec does not name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PluginSpec {
+    pub grant: Grant,
+    /// The operation behind the grant; empty at rest.
+    pub operation: OperationId,
+    /// Must be listed in `plugins` and proven loaded; `None`: must not be listed.
+    pub enabled: Option<ReleaseRef>,
+    /// Files that must be on the node. Always includes `enabled`. Other releases of this plugin are deleted as soon as
+    /// neither the directive nor a living worker needs them.
+    pub staged: BTreeSet<ReleaseRef>,
+    /// Prove in a scratch Kong that the node's list loads with this release in it; nothing running is touched.
+    pub preflight: Option<ReleaseRef>,
+    /// Start a scratch Kong for the preflight even if the list loads without an error.
+    #[serde(default)]
+    pub boot: bool,
+    /// Take over a plugin of this name that is already in `plugins`, without changing it.
+    #[serde(default)]
+    pub adopt: bool,
+    /// The preflight does not check the plugin's configurations in Kong against the new release.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force_config: bool,
+}
+
+/// Work on Kong's plugin entities for one node of a group: delete or re-create the listed ids, then scan and keep
+/// scanning. The node works only while it holds the lease (see the agent protocol's `Welcome.lease_ms`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityTask {
+    pub grant: Grant,
+    pub operation: OperationId,
+    pub plugin: PluginName,
+    pub delete: BTreeSet<String>,
+    /// Ids of saved entities that the agent re-creates unchanged where they are missing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub attach: BTreeSet<String>,
+    /// Only scan: delete, save and re-create nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scan_only: bool,
+}

@@ -1,0 +1,163 @@
+//! The status that an agent reports to the leader: what it observed or proved on its node.
+//!
+//! Each part names the [`Grant`] that it answers, so that the leader can ignore stale reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    EntityTask, Failure, Grant, KongFacts, LatePlane, ReleaseRef, Shipped, Stage, StepWord,
+};
+use crate::codes::Code;
+use crate::configs::ConfigReport;
+use crate::digest::Digest;
+use crate::method::Method;
+use crate::name::PluginName;
+use crate::operation_id::OperationId;
+use crate::traffic::TrafficReport;
+
+/// The state that the agent last proved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub observed_generation: u64,
+    /// Hash of the spec that this status answers; empty before the first one.
+    pub spec_hash: String,
+    pub kong: KongFacts,
+    /// Shared: thousands of nodes report the same.
+    pub plugins: Arc<BTreeMap<PluginName, PluginStatus>>,
+    pub task: Option<EntityReport>,
+    /// Things a person should know, as (code, sentence).
+    pub conditions: Vec<Failure>,
+    /// Plugins on the node that this cluster does not manage.
+    pub found: Vec<FoundPlugin>,
+    /// The node is out of its load balancer.
+    #[serde(default)]
+    pub drained: bool,
+    /// The agent is of a version that can compare and write plugin configurations.
+    #[serde(default)]
+    pub configures: bool,
+    #[serde(default)]
+    pub configs: Option<ConfigReport>,
+    /// `None` from agents of older versions.
+    #[serde(default)]
+    pub traffic: Option<TrafficReport>,
+    /// Known only in the agent. It sends this once, with a heartbeat, and not with every status.
+    #[serde(skip)]
+    pub shipped: Arc<Shipped>,
+}
+
+impl NodeStatus {
+    /// The condition that Kong cannot reach its database.
+    pub fn database_outage(&self) -> Option<&Failure> {
+        self.conditions
+            .iter()
+            .find(|condition| condition.code == Code::DATABASE_UNREACHABLE)
+    }
+}
+
+/// A plugin that is listed in `plugins` or loaded, but not managed by this cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundPlugin {
+    pub plugin: PluginName,
+    /// That of the release if kctl placed it, else as Kong reports it; empty when it is not loaded.
+    pub version: String,
+    /// Digest of the files where Lua finds them.
+    pub digest: Option<Digest>,
+    pub dir: String,
+    pub loaded: bool,
+    /// How kctl placed it, if it did: with `--local`, or before the cluster was restored from an older backup.
+    #[serde(default)]
+    pub placed: Option<Method>,
+    /// It has no Lua files, because a plugin server runs it.
+    #[serde(default)]
+    pub external: bool,
+    /// kctl wrote its nginx settings into kong.conf.
+    #[serde(default)]
+    pub set_nginx: bool,
+}
+
+/// The proven state of one managed plugin on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PluginStatus {
+    /// The grant that this status answers. Barriers ignore a status for another grant.
+    pub grant: Grant,
+    pub stage: Stage,
+    /// The release that is proven loaded.
+    pub loaded: Option<ReleaseRef>,
+    /// Releases whose files are on disk, re-hashed after they were synced.
+    pub staged: BTreeSet<ReleaseRef>,
+    /// The release that passed the preflight under this grant.
+    pub preflighted: Option<ReleaseRef>,
+    /// What the agent is doing with the plugin.
+    pub word: StepWord,
+    /// Set when the agent gave up on this grant. The node is back in its former state unless the message says
+    /// otherwise.
+    pub failure: Option<Failure>,
+    /// Set while something outside the agent blocks it. The agent retries by itself.
+    pub waiting: Option<Failure>,
+    /// Workers that may still run code of this plugin after it was disabled, or code of a former release.
+    pub old_workers: u32,
+}
+
+/// The agent's progress on an [`EntityTask`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityReport {
+    pub grant: Grant,
+    pub operation: OperationId,
+    pub plugin: Option<PluginName>,
+    /// Complete scans under this grant, after all its deletions.
+    pub scans: u64,
+    /// How many of the latest scans in a row found no entity.
+    pub empty_in_a_row: u64,
+    /// Entities that the latest complete scan found.
+    pub entities: Vec<Entity>,
+    pub waiting: Option<Failure>,
+    /// Digest under which the control plane saved those `entities` that the task does not list.
+    pub saved: Option<Digest>,
+    /// How many of the latest scans in a row showed every entity to re-create, or Kong's refusal to accept it.
+    pub attached_in_a_row: u64,
+    /// Entities that Kong refuses to accept again, by id, with its error messages.
+    pub refused: BTreeMap<String, Failure>,
+    /// Data planes that do not run the current configuration yet.
+    #[serde(default)]
+    pub late: Vec<LatePlane>,
+}
+
+impl EntityReport {
+    /// An empty report for a task that begins.
+    // RENAME: for_task
+    pub fn of(task: &EntityTask) -> Self {
+        Self {
+            grant: task.grant,
+            operation: task.operation.clone(),
+            plugin: Some(task.plugin.clone()),
+            ..Self::default()
+        }
+    }
+
+    /// Whether both belong to the same task. The grant alone does not tell: one decision may request scans for several
+    /// operations.
+    // RENAME: is_for_same_task
+    pub fn is_of_same(&self, other: &Self) -> bool {
+        self.grant == other.grant
+            && self.operation == other.operation
+            && self.plugin == other.plugin
+    }
+}
+
+/// One configured instance of a plugin, as Kong stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Entity {
+    pub id: String,
+    /// `global`, `service`, `route`, `consumer`, or several joined by `+`.
+    pub scope: String,
+    /// `route=<id>` and the like, joined by `,`; empty for a global one.
+    pub target: String,
+    /// Kong's JSON; empty in a report.
+    pub body: String,
+    /// Name of the workspace it is in; empty where Kong has none.
+    #[serde(default)]
+    pub workspace: String,
+}

@@ -24,29 +24,31 @@ use crate::schema::{Field, Kind, Record, Schema};
 
 /// The canonical form: every field of the schema with its value, fields that the schema does not know dropped.
 /// Generated values that are missing stay null. Idempotent.
+// RENAME: canonicalize
 pub fn canonical(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
-    record(&schema.config, config)
+    canonical_record(&schema.config, config)
 }
 
 /// The canonical form of a single field's value.
 pub(crate) fn canonical_field(field: &Field, given: &Value) -> Value {
-    value(field, Some(given))
+    value_or_default(field, Some(given))
 }
 
-fn record(record: &Record, given: &Map<String, Value>) -> Map<String, Value> {
-    let given = rename::renamed(record, given);
+fn canonical_record(record: &Record, given: &Map<String, Value>) -> Map<String, Value> {
+    let given = rename::apply_aliases(record, given);
     record
         .fields
         .iter()
-        .map(|(name, field)| (name.clone(), value(field, given.get(name))))
+        .map(|(name, field)| (name.clone(), value_or_default(field, given.get(name))))
         .collect()
 }
 
-fn value(field: &Field, given: Option<&Value>) -> Value {
+fn value_or_default(field: &Field, given: Option<&Value>) -> Value {
+    // An explicit null overrides the default, except in a required field.
     match given {
-        Some(given) if !is_unset(field, given) => filled(field, given),
+        Some(given) if !is_unset(field, given) => canonical_value(field, given),
         Some(_) if !field.required => Value::Null,
-        _ => default(field),
+        _ => default_value(field),
     }
 }
 
@@ -61,23 +63,30 @@ pub(crate) fn is_unset(field: &Field, value: &Value) -> bool {
     }
 }
 
-pub(crate) fn default(field: &Field) -> Value {
+/// The canonical value of a field that the user leaves out.
+pub(crate) fn default_value(field: &Field) -> Value {
     match (&field.default, &field.kind) {
         _ if field.is_generated() => Value::Null,
-        (Some(default), _) => filled(field, default),
-        (None, Kind::Record(inner)) if field.required => Value::Object(record(inner, &Map::new())),
+        (Some(default), _) => canonical_value(field, default),
+        (None, Kind::Record(inner)) if field.required => {
+            Value::Object(canonical_record(inner, &Map::new()))
+        }
         _ => Value::Null,
     }
 }
 
 /// The canonical form of a value that is set.
-fn filled(field: &Field, value: &Value) -> Value {
+fn canonical_value(field: &Field, value: &Value) -> Value {
     match (&field.kind, value) {
-        (Kind::Array(element), Value::Array(list)) => {
-            list.iter().map(|value| filled(element, value)).collect()
-        }
+        (Kind::Array(element), Value::Array(list)) => list
+            .iter()
+            .map(|value| canonical_value(element, value))
+            .collect(),
         (Kind::Set(element), Value::Array(list)) => {
-            let mut list: Vec<Value> = list.iter().map(|value| filled(element, value)).collect();
+            let mut list: Vec<Value> = list
+                .iter()
+                .map(|value| canonical_value(element, value))
+                .collect();
             list.sort_by_cached_key(Value::to_string);
             list.dedup();
             Value::Array(list)
@@ -87,35 +96,41 @@ fn filled(field: &Field, value: &Value) -> Value {
         }
         (Kind::Map(values), Value::Object(map)) => map
             .iter()
-            .map(|(key, value)| (key.clone(), filled(values, value)))
+            .map(|(key, value)| (key.clone(), canonical_value(values, value)))
             .collect(),
         (Kind::Map(_), Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
-        (Kind::Record(inner), Value::Object(map)) => Value::Object(record(inner, map)),
+        (Kind::Record(inner), Value::Object(map)) => Value::Object(canonical_record(inner, map)),
         (Kind::Record(inner), Value::Array(list)) if list.is_empty() => {
-            Value::Object(record(inner, &Map::new()))
+            Value::Object(canonical_record(inner, &Map::new()))
         }
         // In a value of unknown type, only the numbers have one form.
-        (Kind::Any, Value::Array(list)) => list.iter().map(|value| filled(field, value)).collect(),
+        (Kind::Any, Value::Array(list)) => list
+            .iter()
+            .map(|value| canonical_value(field, value))
+            .collect(),
         (Kind::Any, Value::Object(map)) => map
             .iter()
-            .map(|(key, value)| (key.clone(), filled(field, value)))
+            .map(|(key, value)| (key.clone(), canonical_value(field, value)))
             .collect(),
-        (_, Value::Number(number)) => self::number(number),
+        (_, Value::Number(number)) => self::canonical_number(number),
         _ => value.clone(),
     }
 }
 
 /// Kong writes numbers with 14 significant digits, and integers without a fraction.
-fn number(number: &Number) -> Value {
-    const EXACT: f64 = 1e14;
+fn canonical_number(number: &Number) -> Value {
+    /// Integers below this have at most 14 digits, so Kong keeps them exactly.
+    const EXACT_INTEGER_LIMIT: f64 = 1e14;
     let Some(float) = number.as_f64() else {
         return Value::Number(number.clone());
     };
-    if !number.is_f64() && float.abs() < EXACT {
+    if !number.is_f64() && float.abs() < EXACT_INTEGER_LIMIT {
         return Value::Number(number.clone());
     }
+
+    // Round to one digit before the point and 13 after it.
     let float = format!("{float:.13e}").parse().unwrap_or(float);
-    if float.fract() == 0.0 && float.abs() < EXACT {
+    if float.fract() == 0.0 && float.abs() < EXACT_INTEGER_LIMIT {
         #[expect(clippy::cast_possible_truncation, reason = "an integer below 10^14")]
         return Value::from(float as i64);
     }

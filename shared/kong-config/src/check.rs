@@ -19,35 +19,37 @@ pub struct Finding {
 
 /// Unknown fields, values of a wrong type, and old names that contradict the new ones.
 pub fn check(schema: &Schema, config: &Map<String, Value>) -> Vec<Finding> {
-    let mut checker = Checker { found: Vec::new() };
-    checker.record(&schema.config, config, "config");
-    checker.found
+    let mut checker = Checker {
+        findings: Vec::new(),
+    };
+    checker.check_record(&schema.config, config, "config");
+    checker.findings
 }
 
 struct Checker {
-    found: Vec<Finding>,
+    findings: Vec<Finding>,
 }
 
 impl Checker {
     fn report(&mut self, code: Code, path: &str, message: String) {
-        self.found.push(Finding {
+        self.findings.push(Finding {
             code,
             path: path.to_owned(),
             message,
         });
     }
 
-    fn record(&mut self, record: &Record, given: &Map<String, Value>, path: &str) {
+    fn check_record(&mut self, record: &Record, given: &Map<String, Value>, path: &str) {
         for (name, value) in given {
             let path = format!("{path}.{name}");
             if let Some(field) = record.fields.get(name) {
-                self.value(field, value, &path);
+                self.check_value(field, value, &path);
             } else if let Some(alias) = record.aliases.get(name) {
-                self.value(&alias.field, value, &path);
-                self.alias(record, alias, given, value, &path);
+                self.check_value(&alias.field, value, &path);
+                self.check_alias(record, alias, given, value, &path);
             } else {
                 let names = record.fields.keys().chain(record.aliases.keys());
-                let hint = nearest(name, names)
+                let hint = find_nearest_name(name, names)
                     .map(|near| format!("; did you mean `{near}`?"))
                     .unwrap_or_default();
                 self.report(
@@ -61,7 +63,7 @@ impl Checker {
 
     /// Kong rejects a configuration whose old and new names of a field have different values. A mask under the old name
     /// asks for no change, so it contradicts nothing.
-    fn alias(
+    fn check_alias(
         &mut self,
         record: &Record,
         alias: &Alias,
@@ -69,7 +71,7 @@ impl Checker {
         value: &Value,
         path: &str,
     ) {
-        let paths = match &alias.now {
+        let paths = match &alias.target {
             AliasTarget::At(paths) => paths,
             AliasTarget::Ignored => return,
             AliasTarget::Unknown => {
@@ -83,13 +85,14 @@ impl Checker {
             let Some(field) = record.at(new) else {
                 continue;
             };
-            let Some(present) = at(given, new).filter(|present| !present.is_null()) else {
+            let Some(new_value) = value_at(given, new).filter(|new_value| !new_value.is_null())
+            else {
                 continue;
             };
             let translated = alias.translate(value, new, field);
             if !value.is_null()
                 && !is_masked(value)
-                && canonical_field(field, present) != canonical_field(field, &translated)
+                && canonical_field(field, new_value) != canonical_field(field, &translated)
             {
                 let parent = path.rsplit_once('.').map_or("", |(parent, _)| parent);
                 let new = format!("{parent}.{}", new.join("."));
@@ -102,7 +105,7 @@ impl Checker {
     }
 
     /// An element of a list or map. Unlike a field, it cannot be unset.
-    fn element(&mut self, field: &Field, value: &Value, path: &str) {
+    fn check_element(&mut self, field: &Field, value: &Value, path: &str) {
         if is_unset(field, value) && field.kind != Kind::Any {
             self.report(
                 Code::CONFIG_FIELD_TYPE,
@@ -110,11 +113,11 @@ impl Checker {
                 format!("`{path}` must not be empty"),
             );
         } else {
-            self.value(field, value, path);
+            self.check_value(field, value, path);
         }
     }
 
-    fn value(&mut self, field: &Field, value: &Value, path: &str) {
+    fn check_value(&mut self, field: &Field, value: &Value, path: &str) {
         // Null, a mask and a reference to a vault can stand for a value of every type.
         if value.is_null() || is_masked(value) || field.referenceable && is_vault_reference(value) {
             return;
@@ -125,19 +128,20 @@ impl Checker {
         match (&field.kind, value) {
             (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
                 for (index, value) in list.iter().enumerate() {
-                    self.element(element, value, &format!("{path}.{index}"));
+                    self.check_element(element, value, &format!("{path}.{index}"));
                 }
             }
             (Kind::Map(values), Value::Object(map)) => {
                 for (key, value) in map {
-                    self.element(values, value, &format!("{path}.{key}"));
+                    self.check_element(values, value, &format!("{path}.{key}"));
                 }
             }
-            (Kind::Record(record), Value::Object(map)) => self.record(record, map, path),
+            (Kind::Record(record), Value::Object(map)) => self.check_record(record, map, path),
             (Kind::Array(_) | Kind::Set(_) | Kind::Map(_) | Kind::Record(_), _) if is_empty => {}
             (kind, value) => {
-                if let Some(expected) = mismatch(kind, value) {
-                    let message = format!("`{path}` must be {expected}, not {}", describe(value));
+                if let Some(expected) = find_type_mismatch(kind, value) {
+                    let message =
+                        format!("`{path}` must be {expected}, not {}", describe_type(value));
                     self.report(Code::CONFIG_FIELD_TYPE, path, message);
                 }
             }
@@ -146,7 +150,7 @@ impl Checker {
 }
 
 /// What a field of this kind expects, if `value` is something else.
-fn mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
+fn find_type_mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
     let (expected, fits) = match kind {
         Kind::String => ("a string", value.is_string()),
         Kind::Boolean => ("true or false", value.is_boolean()),
@@ -163,7 +167,7 @@ fn mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
 }
 
 /// Names the type only: the value can be a secret.
-fn describe(value: &Value) -> &'static str {
+fn describe_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "true or false",
@@ -177,17 +181,21 @@ fn describe(value: &Value) -> &'static str {
     }
 }
 
-fn at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
+fn value_at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
     let (first, rest) = path.split_first()?;
     rest.iter()
         .try_fold(given.get(first)?, |value, name| value.get(name))
 }
 
 /// The name that `written` most likely means.
-fn nearest<'a>(written: &str, names: impl Iterator<Item = &'a String>) -> Option<&'a str> {
-    let mistakes = names.map(|name| (strsim::damerau_levenshtein(written, name), name.as_str()));
-    let (mistakes, name) = mistakes.min()?;
-    (mistakes * 3 <= name.len().max(3)).then_some(name)
+fn find_nearest_name<'a>(
+    written: &str,
+    names: impl Iterator<Item = &'a String>,
+) -> Option<&'a str> {
+    let distance = names.map(|name| (strsim::damerau_levenshtein(written, name), name.as_str()));
+    let (distance, name) = distance.min()?;
+    // Allow one typo for every three characters, and at least one.
+    (distance * 3 <= name.len().max(3)).then_some(name)
 }
 
 #[cfg(test)]
@@ -197,39 +205,35 @@ mod tests {
     use super::*;
     use crate::fake::Kong;
 
-    /// Code, path and message of everything that is wrong.
-    fn found(plugin: &str, config: Value) -> Vec<(Code, String, String)> {
+    fn findings_for(plugin: &str, config: Value) -> Vec<Finding> {
         let schema = Schema::parse(&Kong::new().schemas[plugin]).unwrap();
-        let found = check(&schema, config.as_object().unwrap());
-        found
-            .into_iter()
-            .map(|finding| (finding.code, finding.path, finding.message))
-            .collect()
+        check(&schema, config.as_object().unwrap())
     }
 
     #[test]
     fn an_unknown_field_is_reported_with_the_nearest_name() {
-        let (code, path, message) =
-            found("rate-limiting", json!({"redis": {"hosts": "r"}})).remove(0);
+        let typo = findings_for("rate-limiting", json!({"redis": {"hosts": "r"}})).remove(0);
+        assert_eq!(typo.code, Code::CONFIG_FIELD_UNKNOWN);
+        assert_eq!(typo.path, "config.redis.hosts");
         assert_eq!(
-            (code, path.as_str()),
-            (Code::CONFIG_FIELD_UNKNOWN, "config.redis.hosts")
-        );
-        assert_eq!(
-            message,
+            typo.message,
             "the plugin has no field `config.redis.hosts`; did you mean `host`?"
         );
-        let (_, _, message) = found("rate-limiting", json!({"something_else": 1})).remove(0);
-        assert_eq!(message, "the plugin has no field `config.something_else`");
+
+        let unrelated = findings_for("rate-limiting", json!({"something_else": 1})).remove(0);
+        assert_eq!(
+            unrelated.message,
+            "the plugin has no field `config.something_else`"
+        );
     }
 
     #[test]
     fn a_value_of_a_wrong_type_is_reported_without_the_value() {
         let wrong =
             json!({"minute": "5", "redis": {"port": 1.5, "password": 4711}, "fault_tolerant": []});
-        let messages: Vec<String> = found("rate-limiting", wrong)
+        let messages: Vec<String> = findings_for("rate-limiting", wrong)
             .into_iter()
-            .map(|(_, _, message)| message)
+            .map(|finding| finding.message)
             .collect();
         let expected = [
             "`config.minute` must be a number, not a string",
@@ -238,18 +242,23 @@ mod tests {
             "`config.fault_tolerant` must be true or false, not a list",
         ];
         assert_eq!(messages, expected);
-        let (_, _, message) = found("shapes", json!({"paths": ["/a", ""]})).remove(0);
-        assert_eq!(message, "`config.paths.1` must not be empty");
-        let (_, path, _) = found("shapes", json!({"limits": {"a": {"burst": "x"}}})).remove(0);
-        assert_eq!(path, "config.limits.a.burst");
+    }
+
+    #[test]
+    fn elements_of_lists_and_maps_are_checked_too() {
+        let in_list = findings_for("shapes", json!({"paths": ["/a", ""]})).remove(0);
+        assert_eq!(in_list.message, "`config.paths.1` must not be empty");
+
+        let in_map = findings_for("shapes", json!({"limits": {"a": {"burst": "x"}}})).remove(0);
+        assert_eq!(in_map.path, "config.limits.a.burst");
     }
 
     #[test]
     fn values_that_kong_accepts_are_fine() {
         let fine = json!({"minute": null, "redis": {"port": 1.0, "password": "{vault://env/p}", "username": "****"}});
-        assert_eq!(found("rate-limiting", fine), []);
+        assert_eq!(findings_for("rate-limiting", fine), []);
         assert_eq!(
-            found("shapes", json!({"headers": [], "methods": {}, "queue": []})),
+            findings_for("shapes", json!({"headers": [], "methods": {}, "queue": []})),
             []
         );
     }
@@ -257,35 +266,38 @@ mod tests {
     #[test]
     fn an_old_name_may_not_contradict_the_new_one() {
         assert_eq!(
-            found(
+            findings_for(
                 "rate-limiting",
                 json!({"redis_host": "r", "redis": {"host": "r"}})
             ),
             []
         );
         assert_eq!(
-            found(
+            findings_for(
                 "rate-limiting",
                 json!({"redis_port": 1.0, "redis": {"port": 1}})
             ),
             []
         );
         assert_eq!(
-            found(
+            findings_for(
                 "rate-limiting",
                 json!({"redis_host": "****", "redis": {"host": "r"}})
             ),
             []
         );
-        let (code, path, message) = found(
+
+        let Finding {
+            code,
+            path,
+            message,
+        } = findings_for(
             "rate-limiting",
             json!({"redis_host": "r", "redis": {"host": "s"}}),
         )
         .remove(0);
-        assert_eq!(
-            (code, path.as_str()),
-            (Code::CONFIG_FIELD_CONFLICT, "config.redis_host")
-        );
+        assert_eq!(code, Code::CONFIG_FIELD_CONFLICT);
+        assert_eq!(path, "config.redis_host");
         assert!(
             message.ends_with("their values differ; remove `config.redis_host`"),
             "{message}"

@@ -2,6 +2,13 @@
 //!
 //! A configuration is identified by its plugin and its scope, because Kong allows one entity for each. Ids and instance
 //! names are attributes: the entity of the same scope keeps its id, unless the user asks for another one.
+//!
+//! An *entry* is a configuration that the user wants; a *live entity* is one that Kong has; a
+//! *scope* is the service, route, consumer or consumer group that either is limited to.
+//!
+//! 1. [`resolve`] validates each entry, and turns the names in its scope into ids.
+//! 2. [`matching`] pairs entries with live entities, and finds the entities to delete.
+//! 3. [`change`] builds a [`Change`] for each pair that differs.
 
 mod change;
 mod diff;
@@ -15,11 +22,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::word_enum;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub use diff::FieldChange;
 pub use entity::{TAG, has_tag};
-pub use id::{derived as derived_id, named as named_id};
-pub use live::{Row, scope as live_scope};
+pub use id::{derived_id, named_id};
+pub use live::{Row, live_scope};
 
 use crate::PackedJson;
 use crate::entry::{Entry, Scope};
@@ -98,20 +106,20 @@ word_enum! {
     }
 }
 
-/// Compares. The order of the entries does not matter.
+/// Finds the changes that give Kong the wanted entries. The order of the entries does not matter.
 pub fn compare(input: &Input) -> Comparison {
     let live = live::Entities::new(input.live);
     let objects = Index::new(input.objects);
     let mut result = Comparison::default();
-    let claims = matching::claims(input, &objects, &mut result.problems);
-    let matches = matching::assign(input, &live, claims, &mut result.problems);
-    let matches = matching::check_names(&live, matches, &mut result.problems);
+    let entries = matching::resolve_entries(input, &objects, &mut result.problems);
+    let matches = matching::match_entities(input, &live, entries, &mut result.problems);
+    let matches = matching::check_instance_names(&live, matches, &mut result.problems);
 
-    let maker = change::ChangeBuilder::new(input, &objects);
-    for found in &matches.all {
-        match maker.change(found) {
+    let builder = change::ChangeBuilder::new(input, &objects);
+    for pair in &matches.all {
+        match builder.build_change(pair) {
             Ok(change) => {
-                result.ids.insert(found.claim.index, found.id.clone());
+                result.ids.insert(pair.wanted.index, pair.id.clone());
                 result.unchanged += usize::from(change.is_none());
                 result.changes.extend(change);
             }
@@ -121,16 +129,16 @@ pub fn compare(input: &Input) -> Comparison {
     result.changes.extend(
         live.all
             .iter()
-            .filter(|live| matches.gone.contains(live.id.as_str()))
-            .map(|live| maker.delete(live)),
+            .filter(|live| matches.to_delete.contains(live.id.as_str()))
+            .map(|live| builder.build_deletion(live)),
     );
 
     result
         .problems
-        .sort_by(|a, b| a.position().cmp(&b.position()));
+        .sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     result
         .changes
-        .sort_by(|a, b| a.position().cmp(&b.position()));
+        .sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     result
 }
 
@@ -140,16 +148,10 @@ impl Change {
         let [FieldChange { path, old, new, .. }] = &self.fields[..] else {
             return false;
         };
-        let [old, new] = [old, new].map(|tags| {
-            tags.as_array()
-                .into_iter()
-                .flatten()
-                .filter(|tag| *tag != TAG)
-        });
-        self.action == Action::Update && path == "tags" && old.eq(new)
+        self.action == Action::Update && path == "tags" && user_tags(old).eq(user_tags(new))
     }
 
-    fn position(&self) -> (&str, &Scope, &Scope, Action, &str) {
+    fn sort_key(&self) -> (&str, &Scope, &Scope, Action, &str) {
         (
             &self.plugin,
             &self.names,
@@ -158,6 +160,14 @@ impl Change {
             &self.id,
         )
     }
+}
+
+/// The tags of a list without kctl's own.
+fn user_tags(tags: &Value) -> impl Iterator<Item = &Value> {
+    tags.as_array()
+        .into_iter()
+        .flatten()
+        .filter(|tag| *tag != TAG)
 }
 
 #[cfg(test)]

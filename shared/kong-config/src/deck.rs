@@ -1,12 +1,15 @@
 //! decK files: the format in which users describe plugin configurations.
 //!
-//! ```text
-//! bytes ─▶ text ─▶ template ─▶ yaml ─▶ Node ─┬─▶ header ──┐
-//!                                            └─▶ nested ──┴─▶ plugin ─▶ DeckContents
-//! ```
+//! [`read`] accepts decK's files with the same meaning, and also Kong's own declarative files.
+//! Where decK would silently do something unintended, it reports a problem. [`write()`] produces a
+//! file that both decK and Kong accept.
 //!
-//! [`read`] takes what decK takes and means the same by it, and also the declarative files of Kong itself. Where decK
-//! silently does something that nobody wants, [`read`] reports a problem. [`write()`] writes a file for both.
+//! Reading has these steps:
+//!
+//! 1. [`text`] decodes each file, and [`template`] evaluates its `${{ … }}` expressions.
+//! 2. [`yaml`] parses the result into a tree of [`Node`]s that know their lines.
+//! 3. [`header`] reads top-level fields such as `_info`, and [`nested`] finds the plugins.
+//! 4. [`mod@plugin`] turns each plugin into an [`Entry`].
 
 pub(crate) mod budget;
 mod config;
@@ -33,9 +36,9 @@ pub use self::write::{plugin, write};
 
 use self::budget::Budget;
 use self::header::Header;
-use self::known::TOP;
+use self::known::HEADER_FIELDS;
 use self::lines::LineTree;
-use self::nested::Entities;
+use self::nested::{Entities, PluginNode};
 use self::node::Node;
 use self::problem::{DeckProblems, FILE_INVALID, FileLine};
 use crate::Entry;
@@ -59,6 +62,7 @@ pub struct DeckContents {
     pub prune_conflict: Option<DeckProblem>,
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
+    // RENAME: other_entity_counts
     pub left_alone: BTreeMap<String, usize>,
     /// The plugins that the entries need, from kctl's extension `_kctl`.
     pub plugins: Vec<PluginRequirement>,
@@ -122,41 +126,47 @@ pub fn read(
     let mut budget = Budget::new();
     let roots: Vec<Node> = (0..)
         .zip(files)
-        .filter_map(|(file, source)| root(file, source.bytes, env, &mut budget, &mut problems))
+        .filter_map(|(file, source)| {
+            parse_file(file, source.bytes, env, &mut budget, &mut problems)
+        })
         .collect();
+
     let mut header = Header::default();
     let mut entities = Entities::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {
-        if TOP.contains(&key.text.as_str()) {
+        if HEADER_FIELDS.contains(&key.text.as_str()) {
             header.read(&key.text, node, &mut problems);
         } else {
             entities.read(&key.text, node, &mut problems);
         }
     }
-    header.check(&mut problems);
-    header.selection.lend(
+    header.require_version(&mut problems);
+    header.selection.inherit_tags(
         &roots,
-        entities.plugins.iter().map(|found| found.node.at),
+        entities
+            .plugins
+            .iter()
+            .map(|plugin_node| plugin_node.node.at),
         &mut problems,
     );
 
     let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
     let mut entries = Vec::new();
-    for found in &entities.plugins {
-        // Each entry gets a copy of the tags and of the name of the entity around it.
-        let tags = header
-            .selection
-            .of(found.node.at.file)
-            .map(|tag| size_of::<String>() + tag.len());
-        let bytes = tags
-            .chain(found.parent.map(|parent| parent.reference().len()))
-            .sum();
-        if let Err((message, hint)) = budget.copy(budget::weight(bytes)) {
-            problems.add(FILE_INVALID, found.node.at, &found.path, message, hint);
+    for plugin_node in &entities.plugins {
+        if let Err(error) =
+            budget.charge_copies(budget::weight(inherited_bytes(plugin_node, &header)))
+        {
+            problems.add(
+                FILE_INVALID,
+                plugin_node.node.at,
+                &plugin_node.path,
+                error.message,
+                error.hint,
+            );
             break;
         }
-        let (entry, lines) = plugin::read(found, &header, &mut budget, &mut problems);
-        let place = problems.place(found.node.at, &found.path);
+        let (entry, lines) = plugin::read(plugin_node, &header, &mut budget, &mut problems);
+        let place = problems.place(plugin_node.node.at, &plugin_node.path);
         entries.push(LocatedEntry {
             entry,
             place,
@@ -164,21 +174,29 @@ pub fn read(
             files: names.clone(),
         });
     }
+
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }
     Ok(DeckContents {
         entries,
-        select_tags: header.selection.all(),
-        prune_conflict: header.selection.conflict(&problems),
+        select_tags: header.selection.all_tags(),
+        prune_conflict: header.selection.find_prune_conflict(&problems),
         workspace: header.workspace.map(|(name, _)| name),
         left_alone: entities.others,
         plugins: header.plugins,
     })
 }
 
+/// The size of what each entry gets a copy of: its file's tags, and the name of its parent entity.
+fn inherited_bytes(plugin: &PluginNode, header: &Header) -> usize {
+    let tags = header.selection.tags_of(plugin.node.at.file);
+    let tag_bytes: usize = tags.map(|tag| size_of::<String>() + tag.len()).sum();
+    tag_bytes + plugin.parent.map_or(0, |parent| parent.reference().len())
+}
+
 /// Parses one file, which must be a map.
-fn root(
+fn parse_file(
     file: u32,
     bytes: &[u8],
     env: &dyn Fn(&str) -> Option<String>,
@@ -187,13 +205,17 @@ fn root(
 ) -> Option<Node> {
     let text = match text::decode(bytes) {
         Ok(text) => text,
-        Err((line, message, hint)) => {
+        Err(text::DecodeError {
+            line,
+            message,
+            hint,
+        }) => {
             problems.add(FILE_INVALID, FileLine { file, line }, "", message, hint);
             return None;
         }
     };
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
-    field::map(&root, "", problems);
+    field::read_map(&root, "", problems);
     Some(root)
 }

@@ -1,10 +1,11 @@
 //! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl changes only its own
 //! entries in it.
 //!
-//! ```text
-//! text ─▶ document ─▶ entities ─┬─▶ edit ─▶ splice ─▶ text, read again and compared
-//!                               └─▶ running: the differences from what Kong has loaded
-//! ```
+//! - [`document`] parses the file, and remembers where each value is in the text.
+//! - [`entities`] flattens its nested entities into one list.
+//! - [`edit`] decides which entries change, [`splice`] patches the text, and [`edit`] parses the
+//!   result again to verify it.
+//! - [`running`] finds the differences between a file and what Kong has loaded.
 //!
 //! Unlike [`crate::deck`], this module accepts whatever Kong accepts.
 

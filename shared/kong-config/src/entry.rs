@@ -23,7 +23,7 @@ pub struct Entry {
     pub instance_name: Option<String>,
     #[serde(default)]
     pub config: PackedJson,
-    #[serde(default = "yes")]
+    #[serde(default = "enabled_by_default")]
     pub enabled: bool,
     /// `None`: Kong's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,10 @@ impl Entry {
     pub fn fit(&mut self, schemas: &BTreeMap<String, Schema>) -> Option<PackedJson> {
         let mut config = self.config.unpack();
         let dropped = fit(schemas.get(&self.name)?, &mut config);
-        (!dropped.is_empty()).then(|| std::mem::replace(&mut self.config, config.into()))
+        if dropped.is_empty() {
+            return None;
+        }
+        Some(std::mem::replace(&mut self.config, config.into()))
     }
 }
 
@@ -62,6 +65,6 @@ impl Scope {
     }
 }
 
-fn yes() -> bool {
+fn enabled_by_default() -> bool {
     true
 }

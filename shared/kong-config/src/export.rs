@@ -19,31 +19,37 @@ pub fn export(
     secrets: &Secrets,
     objects: &Index,
 ) -> Option<Entry> {
-    let names = |field: &str| {
+    let string_set = |field: &str| {
         let list = row.get(field)?.as_array()?.iter().filter_map(Value::as_str);
         Some(list.map(str::to_owned).collect::<BTreeSet<_>>())
     };
-    let ids = live_scope(row);
+    let scope_ids = live_scope(row);
     let config = row
         .get("config")
         .and_then(Value::as_object)
         .cloned()
         .unwrap_or_default();
-    let mut tags = names("tags").unwrap_or_default();
+    let config = match schema {
+        Some(schema) => minimal(schema, &config),
+        None => config,
+    };
+    let mut tags = string_set("tags").unwrap_or_default();
     tags.remove(TAG);
+    // The plugin's default protocols are left out, like every other default.
+    let protocols = string_set("protocols")
+        .filter(|protocols| schema.is_none_or(|schema| schema.protocols != *protocols));
+
     Some(Entry {
         name: row.get("name")?.as_str()?.to_owned(),
         id: None,
-        scope: Scope::from_fn(|part| Some(objects.reference(part, ids.get(part)?))),
+        scope: Scope::from_fn(|part| Some(objects.reference(part, scope_ids.get(part)?))),
         instance_name: row
             .get("instance_name")
             .and_then(Value::as_str)
             .map(str::to_owned),
-        config: secrets
-            .masked_config(schema.map_or(config.clone(), |schema| minimal(schema, &config))),
+        config: secrets.masked_config(config),
         enabled: row.get("enabled").and_then(Value::as_bool).unwrap_or(true),
-        protocols: names("protocols")
-            .filter(|names| schema.is_none_or(|schema| schema.protocols != *names)),
+        protocols,
         tags,
         ordering: row
             .get("ordering")

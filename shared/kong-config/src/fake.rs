@@ -15,7 +15,8 @@ const SCOPE: [&str; 4] = ["service", "route", "consumer", "consumer_group"];
 pub(crate) struct Kong {
     pub schemas: BTreeMap<String, Value>,
     pub plugins: BTreeMap<String, Map<String, Value>>,
-    generated: usize,
+    /// How many values were generated for `auto` fields, which makes each unique.
+    generated_count: usize,
 }
 
 impl Kong {
@@ -33,15 +34,9 @@ impl Kong {
         let body = body.as_object().unwrap();
         let name = body["name"].as_str().unwrap().to_owned();
         let schema = &self.schemas[&name];
-        let field = |name: &str| {
-            schema["fields"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .find_map(|field| field.get(name))
-        };
         let get = |name: &str, default: Value| body.get(name).cloned().unwrap_or(default);
-        let config = field("config").unwrap().clone();
+        let config = schema_field(schema, "config").unwrap().clone();
+
         let mut row = Map::new();
         row.insert("id".to_owned(), json!(id));
         row.insert("name".to_owned(), json!(name));
@@ -54,13 +49,24 @@ impl Kong {
         row.insert("enabled".to_owned(), get("enabled", json!(true)));
         row.insert(
             "protocols".to_owned(),
-            get("protocols", field("protocols").unwrap()["default"].clone()),
+            get(
+                "protocols",
+                schema_field(schema, "protocols").unwrap()["default"].clone(),
+            ),
         );
         let given = get("config", json!({}));
         row.insert(
             "config".to_owned(),
-            self.insert(&config, given.as_object().unwrap())?,
+            self.store_record(&config, given.as_object().unwrap())?,
         );
+
+        self.check_unique(id, &row)?;
+        self.plugins.insert(id.to_owned(), row);
+        Ok(())
+    }
+
+    /// Kong allows each plugin and scope, and each instance name, only once.
+    fn check_unique(&self, id: &str, row: &Map<String, Value>) -> Result<(), String> {
         for other in self.plugins.values().filter(|other| other["id"] != id) {
             if other["name"] == row["name"] && SCOPE.iter().all(|part| other[*part] == row[*part]) {
                 return Err(format!("409: the scope of {id} belongs to {}", other["id"]));
@@ -72,7 +78,6 @@ impl Kong {
                 ));
             }
         }
-        self.plugins.insert(id.to_owned(), row);
         Ok(())
     }
 
@@ -85,57 +90,29 @@ impl Kong {
         let rows = self.plugins.values().map(|row| {
             let mut row = row.clone();
             let schema = &self.schemas[row["name"].as_str().unwrap()];
-            let config = schema["fields"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .find_map(|field| field.get("config"));
-            row["config"] = select(config.unwrap(), row["config"].as_object().unwrap());
+            let config = schema_field(schema, "config");
+            row["config"] = add_old_names(config.unwrap(), row["config"].as_object().unwrap());
             row.insert("created_at".to_owned(), json!(1_795_221_076));
             Value::Object(row)
         });
         rows.collect()
     }
 
-    /// What Kong stores for a record.
-    fn insert(&mut self, record: &Value, given: &Map<String, Value>) -> Result<Value, String> {
+    /// Validates a record and fills in its defaults. Returns what Kong stores.
+    fn store_record(
+        &mut self,
+        record: &Value,
+        given: &Map<String, Value>,
+    ) -> Result<Value, String> {
         let mut data = given.clone();
-        for (name, alias) in pairs(record, "shorthand_fields") {
-            let Some(value) = data.shift_remove(name) else {
-                continue;
-            };
-            let path = &alias["deprecation"]["replaced_with"][0]["path"];
-            let new = path
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|part| part.as_str().unwrap())
-                .collect::<Vec<_>>();
-            let present = new
-                .iter()
-                .try_fold(&Value::Object(data.clone()), |value, part| value.get(part))
-                .cloned();
-            match present {
-                Some(present) if !present.is_null() && !value.is_null() && present != value => {
-                    return Err(format!("400: {name} and {new:?} differ"));
-                }
-                Some(present) if !present.is_null() => {}
-                _ => {
-                    let inner = data.entry(new[0]).or_insert(json!({}));
-                    if inner.is_null() {
-                        *inner = json!({});
-                    }
-                    inner[new[1]] = value;
-                }
-            }
-        }
+        move_old_names(record, &mut data)?;
 
         let mut stored = Map::new();
-        for (name, field) in pairs(record, "fields") {
+        for (name, field) in named_fields(record, "fields") {
             let value = match data.shift_remove(name) {
                 None if field["auto"] == true => {
-                    self.generated += 1;
-                    json!(format!("generated-{}", self.generated))
+                    self.generated_count += 1;
+                    json!(format!("generated-{}", self.generated_count))
                 }
                 None if !field["default"].is_null() => field["default"].clone(),
                 None if field["type"] == "record" && field["required"] == true => json!({}),
@@ -148,7 +125,7 @@ impl Kong {
             if value == "" && field["len_min"] != 0 {
                 return Err(format!("400: {name} is too short"));
             }
-            stored.insert(name.to_owned(), self.store(field, value)?);
+            stored.insert(name.to_owned(), self.store_value(field, value)?);
         }
 
         if let Some(name) = data.keys().next() {
@@ -157,29 +134,27 @@ impl Kong {
         Ok(Value::Object(stored))
     }
 
-    fn store(&mut self, field: &Value, value: Value) -> Result<Value, String> {
+    fn store_value(&mut self, field: &Value, value: Value) -> Result<Value, String> {
         match (field["type"].as_str().unwrap(), value) {
-            ("record", Value::Object(value)) => self.insert(field, &value),
+            ("record", Value::Object(value)) => self.store_record(field, &value),
             ("array", Value::Array(list)) => list
                 .into_iter()
-                .map(|value| self.store(&field["elements"], value))
+                .map(|value| self.store_value(&field["elements"], value))
                 .collect(),
-            // A set keeps no order.
-            ("set", Value::Array(mut list)) => {
-                list.reverse();
-                let mut seen = Vec::new();
-                list.retain(|value| {
-                    !seen.contains(value) && {
-                        seen.push(value.clone());
-                        true
+            // A set has no duplicates and no order. Reversing it exposes code that relies on one.
+            ("set", Value::Array(list)) => {
+                let mut set = Vec::new();
+                for value in list.into_iter().rev() {
+                    if !set.contains(&value) {
+                        set.push(value);
                     }
-                });
-                Ok(Value::Array(list))
+                }
+                Ok(Value::Array(set))
             }
             ("map", Value::Object(map)) => {
                 let pairs = map
                     .into_iter()
-                    .map(|(key, value)| Ok((key, self.store(&field["values"], value)?)));
+                    .map(|(key, value)| Ok((key, self.store_value(&field["values"], value)?)));
                 pairs
                     .collect::<Result<Map<_, _>, String>>()
                     .map(Value::Object)
@@ -194,32 +169,62 @@ impl Kong {
     }
 }
 
+/// Moves values from deprecated names to current ones. In the test schemas, every new path has two
+/// parts, such as `redis.host`.
+fn move_old_names(record: &Value, data: &mut Map<String, Value>) -> Result<(), String> {
+    for (name, alias) in named_fields(record, "shorthand_fields") {
+        let Some(value) = data.shift_remove(name) else {
+            continue;
+        };
+        let new = replacement_path(alias);
+        let current = value_at(data, &new);
+        if current.is_null() {
+            let inner = data.entry(&new[0]).or_insert(Value::Null);
+            inner[&new[1]] = value;
+        } else if !value.is_null() && current != value {
+            return Err(format!("400: {name} and {new:?} differ"));
+        }
+    }
+    Ok(())
+}
+
 /// What Kong returns for a record: also the old names, with the values of the new ones.
-fn select(record: &Value, stored: &Map<String, Value>) -> Value {
-    let mut shown = stored.clone();
-    for (name, field) in pairs(record, "fields") {
+fn add_old_names(record: &Value, stored: &Map<String, Value>) -> Value {
+    let mut response = stored.clone();
+    for (name, field) in named_fields(record, "fields") {
         if let (Some(Value::Object(inner)), "record") =
             (stored.get(name), field["type"].as_str().unwrap())
         {
-            shown[name] = select(field, inner);
+            response[name] = add_old_names(field, inner);
         }
     }
-    for (name, alias) in pairs(record, "shorthand_fields") {
-        let path = alias["deprecation"]["replaced_with"][0]["path"]
-            .as_array()
-            .unwrap();
-        let value = path
-            .iter()
-            .try_fold(&Value::Object(stored.clone()), |value, part| {
-                value.get(part.as_str()?)
-            })
-            .cloned();
-        shown.insert(name.to_owned(), value.unwrap_or(Value::Null));
+    for (name, alias) in named_fields(record, "shorthand_fields") {
+        response.insert(name.to_owned(), value_at(stored, &replacement_path(alias)));
     }
-    Value::Object(shown)
+    Value::Object(response)
 }
 
-fn pairs<'a>(
+/// Null if the record has nothing at `path`.
+fn value_at(record: &Map<String, Value>, path: &[String]) -> Value {
+    let root = Value::Object(record.clone());
+    path.iter().fold(&root, |value, part| &value[part]).clone()
+}
+
+/// The path of the field that replaced a deprecated name.
+fn replacement_path(alias: &Value) -> Vec<String> {
+    serde_json::from_value(alias["deprecation"]["replaced_with"][0]["path"].clone()).unwrap()
+}
+
+fn schema_field<'a>(schema: &'a Value, name: &str) -> Option<&'a Value> {
+    schema["fields"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find_map(|field| field.get(name))
+}
+
+/// The names and definitions in a schema's list, which Kong writes as `[{name: definition}, …]`.
+fn named_fields<'a>(
     record: &'a Value,
     name: &str,
 ) -> impl Iterator<Item = (&'a str, &'a Value)> + use<'a> {

@@ -1,13 +1,17 @@
 //! Fits a configuration to a release whose schema lacks some of its fields.
 //!
-//! kctl stores the whole configuration, and Kong gets the part that fits the running release. So an undo loses no value: it
-//! returns with its field.
+//! kctl stores the whole configuration, and Kong gets the part that fits the running release. So an
+//! undo to an older release loses no value: the value takes effect again once its field is back.
+//!
+//! - [`fit`] removes the values that a release has no fields for.
+//! - [`carry_over`] keeps these values when a user edits the configuration meanwhile.
+//! - [`losses`] lists them for the user.
 
 use serde_json::{Map, Value};
 
-use crate::canonical::{canonical, canonical_field, default, minimal};
+use crate::canonical::{canonical, canonical_field, default_value, minimal};
 use crate::schema::{Field, Kind, Record, Schema};
-use crate::secret::{Secrets, child, mask};
+use crate::secret::{Secrets, child_path, mask};
 
 /// A value whose field the schema lacks.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,7 +29,7 @@ pub fn fit(schema: &Schema, config: &mut Map<String, Value>) -> Vec<Dropped> {
 fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) -> Vec<Dropped> {
     let mut dropped = Vec::new();
     given.retain(|name, value| {
-        let path = child(path, name);
+        let path = child_path(path, name);
         if let Some(field) = record.fields.get(name) {
             dropped.extend(fit_value(field, value, &path));
         } else if !record.aliases.contains_key(name) {
@@ -45,13 +49,13 @@ fn fit_value(field: &Field, value: &mut Value, path: &[String]) -> Vec<Dropped> 
         (Kind::Record(record), Value::Object(given)) => fit_record(record, given, path),
         (Kind::Map(inner), Value::Object(map)) => map
             .iter_mut()
-            .flat_map(|(key, value)| fit_value(inner, value, &child(path, key)))
+            .flat_map(|(key, value)| fit_value(inner, value, &child_path(path, key)))
             .collect(),
         (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
             let elements = list.iter_mut().enumerate();
             elements
                 .flat_map(|(index, value)| {
-                    fit_value(inner, value, &child(path, &index.to_string()))
+                    fit_value(inner, value, &child_path(path, &index.to_string()))
                 })
                 .collect()
         }
@@ -71,11 +75,13 @@ fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<St
     {
         match (record.fields.get(name), given.get_mut(name)) {
             (Some(field), Some(new)) => carry_value(field, old, new),
-            (None, None) => drop(given.insert(name.clone(), old.clone())),
+            (None, None) => {
+                given.insert(name.clone(), old.clone());
+            }
             // A record that had only such values looks like its default, so `config set` leaves it out.
             (Some(field), None)
                 if has_unknown_fields(field, old)
-                    && canonical_field(field, old) == default(field) =>
+                    && canonical_field(field, old) == default_value(field) =>
             {
                 given.insert(name.clone(), old.clone());
             }
@@ -103,8 +109,11 @@ fn carry_value(field: &Field, former: &Value, given: &mut Value) {
                 .map(|old| (canonical_field(inner, old), old))
                 .collect();
             for new in given {
-                let known = canonical_field(inner, new);
-                if let Some(position) = unmatched.iter().position(|(other, _)| *other == known) {
+                let canonical_new = canonical_field(inner, new);
+                if let Some(position) = unmatched
+                    .iter()
+                    .position(|(other, _)| *other == canonical_new)
+                {
                     carry_value(inner, unmatched.remove(position).1, new);
                 }
             }
@@ -149,9 +158,10 @@ pub struct Loss {
 }
 
 /// What a configuration for the schema `from` loses with the schema `to`.
+// RENAME: find_losses
 pub fn losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
     let secrets = Secrets::new(Some(from));
-    let chosen = fit(to, &mut minimal(from, config));
+    let non_default_losses = fit(to, &mut minimal(from, config));
     let mut losses = Vec::new();
     for Dropped { path, mut value } in fit(to, &mut canonical(from, config)) {
         if value.is_null() {
@@ -160,7 +170,7 @@ pub fn losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Lo
         if secrets.touches(&path) {
             mask(&mut value);
         }
-        let is_default = chosen.iter().all(|other| other.path != path);
+        let is_default = non_default_losses.iter().all(|other| other.path != path);
         losses.push(Loss {
             path: path.join("."),
             value,
@@ -192,7 +202,7 @@ mod tests {
             .expect("a schema")
     }
 
-    fn wide() -> Schema {
+    fn wide_schema() -> Schema {
         schema(&[
             json!({"extra": {"type": "integer", "default": 5}}),
             json!({"token": {"type": "string", "referenceable": true}}),
@@ -220,16 +230,16 @@ mod tests {
             whole["list"] = json!(list);
             whole["map"] = json!(map);
             let whole = object(whole);
-            let narrow = schema(&[]);
+            let narrow_schema = schema(&[]);
 
             let mut fitted = whole.clone();
-            fit(&narrow, &mut fitted);
-            prop_assert_eq!(check(&narrow, &fitted), []);
-            prop_assert_eq!(canonical(&narrow, &fitted), canonical(&narrow, &whole));
+            fit(&narrow_schema, &mut fitted);
+            prop_assert_eq!(check(&narrow_schema, &fitted), []);
+            prop_assert_eq!(canonical(&narrow_schema, &fitted), canonical(&narrow_schema, &whole));
 
-            let mut rewritten = minimal(&narrow, &fitted);
-            carry_over(&narrow, &whole, &mut rewritten);
-            prop_assert_eq!(canonical(&wide(), &rewritten), canonical(&wide(), &whole));
+            let mut rewritten = minimal(&narrow_schema, &fitted);
+            carry_over(&narrow_schema, &whole, &mut rewritten);
+            prop_assert_eq!(canonical(&wide_schema(), &rewritten), canonical(&wide_schema(), &whole));
         }
     }
 
@@ -247,7 +257,7 @@ mod tests {
     #[test]
     fn losses_mask_secrets_and_mark_defaults() {
         let found = losses(
-            &wide(),
+            &wide_schema(),
             &schema(&[]),
             &object(json!({"extra": 7, "token": "hidden"})),
         );

@@ -1,4 +1,4 @@
-//! Laws that hold for every configuration, tested against the Kong in memory.
+//! Property tests of comparing, ordering and writing: random entries are applied to the fake Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use crate::schema::Schema;
 use crate::scope::{Index, Objects};
 use crate::secret::Secrets;
 
-/// A Kong together with what its owner knows.
+/// A fake Kong, and the ids that kctl manages in it.
 #[derive(Clone)]
-struct World {
+struct Fixture {
     kong: Kong,
     schemas: BTreeMap<String, Schema>,
     objects: Objects,
     owned: BTreeSet<String>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let kong = Kong::new();
         let schemas = kong
@@ -79,7 +79,7 @@ impl World {
     }
 }
 
-fn two_states() -> impl Strategy<Value = (Vec<Entry>, Vec<Entry>)> {
+fn two_entry_sets() -> impl Strategy<Value = (Vec<Entry>, Vec<Entry>)> {
     let schemas = Kong::new().schemas;
     (entries(&schemas), entries(&schemas))
 }
@@ -94,111 +94,118 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_canonical_configuration_stays_the_same((entries, _) in two_states()) {
-        let world = World::new();
+    fn canonicalizing_is_idempotent_and_undoes_minimizing((entries, _) in two_entry_sets()) {
+        let fixture = Fixture::new();
         for (name, config) in configs(&entries) {
-            let once = canonical(&world.schemas[name], config.as_object().unwrap());
-            prop_assert_eq!(&canonical(&world.schemas[name], &once), &once);
-            let short = minimal(&world.schemas[name], &once);
-            prop_assert_eq!(&canonical(&world.schemas[name], &short), &once);
+            let once = canonical(&fixture.schemas[name], config.as_object().unwrap());
+            prop_assert_eq!(&canonical(&fixture.schemas[name], &once), &once);
+            let short = minimal(&fixture.schemas[name], &once);
+            prop_assert_eq!(&canonical(&fixture.schemas[name], &short), &once);
         }
     }
 
     #[test]
-    fn nothing_differs_after_the_changes_are_applied((first, second) in two_states()) {
-        let mut world = World::new();
+    fn nothing_differs_after_the_changes_are_applied((first, second) in two_entry_sets()) {
+        let mut fixture = Fixture::new();
         for wanted in [&first, &second] {
-            world.apply(wanted)?;
-            let again = world.compare(wanted.iter().enumerate());
-            prop_assert_eq!(&again.changes, &[]);
-            prop_assert_eq!(&again.problems, &[]);
-            prop_assert_eq!(again.unchanged, wanted.len());
-            prop_assert_eq!(world.kong.plugins.len(), wanted.len());
+            fixture.apply(wanted)?;
+            let comparison = fixture.compare(wanted.iter().enumerate());
+            prop_assert_eq!(&comparison.changes, &[]);
+            prop_assert_eq!(&comparison.problems, &[]);
+            prop_assert_eq!(comparison.unchanged, wanted.len());
+            prop_assert_eq!(fixture.kong.plugins.len(), wanted.len());
         }
     }
 
     #[test]
-    fn applying_an_export_changes_nothing((wanted, _) in two_states()) {
-        let mut world = World::new();
-        world.apply(&wanted)?;
-        let objects = Index::new(&world.objects);
+    fn applying_an_export_changes_nothing((wanted, _) in two_entry_sets()) {
+        let mut fixture = Fixture::new();
+        fixture.apply(&wanted)?;
+        let objects = Index::new(&fixture.objects);
         let export = |row: &Value| {
-            let schema = world.schemas.get(row["name"].as_str()?);
+            let schema = fixture.schemas.get(row["name"].as_str()?);
             export(row.as_object()?, schema, &Secrets::new(schema), &objects)
         };
-        let exported: Vec<Entry> = world.kong.rows().iter().filter_map(export).collect();
-        let comparison = world.compare(exported.iter().enumerate());
+        let exported: Vec<Entry> = fixture.kong.rows().iter().filter_map(export).collect();
+        let comparison = fixture.compare(exported.iter().enumerate());
         prop_assert_eq!(&comparison.problems, &[]);
         prop_assert_eq!(&comparison.changes, &[]);
     }
 
     #[test]
     fn the_order_of_the_entries_does_not_matter(
-        (first, second) in two_states(), shuffled in Just((0..12).collect::<Vec<usize>>()).prop_shuffle(),
+        (first, second) in two_entry_sets(),
+        shuffled in Just((0..12).collect::<Vec<usize>>()).prop_shuffle(),
     ) {
-        let mut world = World::new();
-        world.apply(&first)?;
+        let mut fixture = Fixture::new();
+        fixture.apply(&first)?;
         let shuffled = shuffled.into_iter().filter_map(|index| Some((index, second.get(index)?)));
-        prop_assert_eq!(world.compare(shuffled), world.compare(second.iter().enumerate()));
+        prop_assert_eq!(fixture.compare(shuffled), fixture.compare(second.iter().enumerate()));
     }
 
     /// The fake Kong rejects a write that makes two entities share a scope or an instance name.
     #[test]
-    fn the_writes_can_start_again_after_any_of_them((first, second) in two_states()) {
-        let mut world = World::new();
-        world.apply(&first)?;
-        let writes = order(&world.compare(second.iter().enumerate()).changes);
-        for stop in 0..=writes.len() {
-            let mut world = world.clone();
-            for write in writes.iter().take(stop).chain(&writes) {
-                world.write(write)?;
+    fn interrupted_writes_can_be_repeated_from_the_start((first, second) in two_entry_sets()) {
+        let mut fixture = Fixture::new();
+        fixture.apply(&first)?;
+        let writes = order(&fixture.compare(second.iter().enumerate()).changes);
+        for interrupted_after in 0..=writes.len() {
+            let mut fixture = fixture.clone();
+            for write in writes.iter().take(interrupted_after).chain(&writes) {
+                fixture.write(write)?;
             }
-            world.owned.extend(world.kong.plugins.keys().cloned());
-            prop_assert_eq!(&world.compare(second.iter().enumerate()).changes, &[]);
+            fixture.owned.extend(fixture.kong.plugins.keys().cloned());
+            prop_assert_eq!(&fixture.compare(second.iter().enumerate()).changes, &[]);
         }
     }
 
-    /// An entity is what has a plugin and a scope. It may be missing for a moment if its id changes.
+    /// Entities are identified by plugin and scope. One may be missing for a moment if its id
+    /// changes, or lack its instance name while that moves from another entity.
     #[test]
-    fn every_entity_is_in_its_old_or_new_state_after_each_write((first, second) in two_states()) {
-        let mut world = World::new();
-        world.apply(&first)?;
-        let changes = world.compare(second.iter().enumerate()).changes;
-        let mut done = world.clone();
-        done.apply(&second)?;
-        let old = by_scope(&world.kong);
-        let new = by_scope(&done.kong);
+    fn every_entity_is_in_its_old_or_new_state_after_each_write((first, second) in two_entry_sets()) {
+        let mut fixture = Fixture::new();
+        fixture.apply(&first)?;
+        let changes = fixture.compare(second.iter().enumerate()).changes;
+        let mut final_state = fixture.clone();
+        final_state.apply(&second)?;
+        let old = by_scope(&fixture.kong);
+        let new = by_scope(&final_state.kong);
         let recreated: BTreeSet<String> = changes
             .iter()
             .filter(|change| change.action == Action::Delete)
-            .filter_map(|change| Some(scope(world.kong.plugins.get(&change.id)?)))
+            .filter_map(|change| Some(scope_key(fixture.kong.plugins.get(&change.id)?)))
             .collect();
+
         for write in order(&changes) {
-            world.write(&write)?;
-            let present = by_scope(&world.kong);
+            fixture.write(&write)?;
+            let present = by_scope(&fixture.kong);
             for (scope, entity) in &present {
-                let is_new = new.get(scope).is_some_and(|new| {
-                    let mut nameless = new.clone();
-                    nameless.insert("instance_name".to_owned(), Value::Null);
-                    new == entity || nameless == *entity
-                });
+                let is_new = new.get(scope).is_some_and(|new| is_same_or_nameless(entity, new));
                 prop_assert!(is_new || old.get(scope) == Some(entity), "{scope} has a third state: {entity:?}");
             }
-            for scope in old.keys().filter(|scope| new.contains_key(*scope) && !present.contains_key(*scope)) {
-                prop_assert!(recreated.contains(scope), "{scope} is missing");
+            for scope in old.keys().filter(|scope| new.contains_key(*scope)) {
+                if !present.contains_key(scope) {
+                    prop_assert!(recreated.contains(scope), "{scope} is missing");
+                }
             }
         }
     }
+}
+
+fn is_same_or_nameless(entity: &Map<String, Value>, expected: &Map<String, Value>) -> bool {
+    let mut nameless = expected.clone();
+    nameless.insert("instance_name".to_owned(), Value::Null);
+    entity == expected || *entity == nameless
 }
 
 fn by_scope(kong: &Kong) -> BTreeMap<String, Map<String, Value>> {
     kong.plugins
         .values()
-        .map(|entity| (scope(entity), entity.clone()))
+        .map(|entity| (scope_key(entity), entity.clone()))
         .collect()
 }
 
-fn scope(entity: &Map<String, Value>) -> String {
+fn scope_key(entity: &Map<String, Value>) -> String {
     ["name", "service", "route", "consumer"]
         .map(|field| entity[field].to_string())
         .join(" ")

@@ -29,26 +29,20 @@ pub fn order(changes: &[Change]) -> Vec<Write> {
     let mut sorter = Sorter {
         changes,
         holders: Holders::new(changes),
-        state: vec![State::Waiting; changes.len()],
+        state: vec![State::Unvisited; changes.len()],
         writes: Vec::with_capacity(changes.len()),
     };
-    let positions = |action| {
-        changes
-            .iter()
-            .enumerate()
-            .filter(move |(_, change)| change.action == action)
-            .map(|(index, _)| index)
-    };
-    for index in positions(Action::Create)
-        .chain(positions(Action::Update))
-        .chain(positions(Action::Delete))
-    {
-        sorter.write_with_what_it_needs(index);
+    for action in [Action::Create, Action::Update, Action::Delete] {
+        for (index, change) in changes.iter().enumerate() {
+            if change.action == action {
+                sorter.write_after_blockers(index);
+            }
+        }
     }
     sorter.writes
 }
 
-/// Which change gives something up that another one can take.
+/// For each unique key that is being freed: the position of the change that frees it.
 struct Holders<'a> {
     /// By instance name: the update or deletion that removes it from its entity.
     names: HashMap<&'a str, usize>,
@@ -60,7 +54,7 @@ struct Holders<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    Waiting,
+    Unvisited,
     /// It waits for another change, which must be written first.
     Blocked,
     /// Written without its instance name.
@@ -100,15 +94,17 @@ impl<'a> Holders<'a> {
 }
 
 impl Sorter<'_> {
-    /// Writes a change after those that give up what it takes. Only an update can wait for more than deletions, and only
-    /// for one other update, so this follows a chain.
-    fn write_with_what_it_needs(&mut self, index: usize) {
+    /// Writes a change after its *blockers*: the changes that free the id, scope or name it takes.
+    ///
+    /// A deletion has no blockers, and at most one update blocks a change, through the instance name.
+    /// So the blocking updates form a chain, which is written from its end.
+    fn write_after_blockers(&mut self, index: usize) {
         let mut chain = Vec::new();
         let mut next = Some(index);
         while let Some(index) = next {
             match self.state[index] {
-                State::Waiting => {}
-                // The chain is a circle.
+                State::Unvisited => {}
+                // The chain is a cycle. Break it by freeing this entity's name first.
                 State::Blocked => {
                     self.write(index, State::Nameless);
                     break;
@@ -117,7 +113,7 @@ impl Sorter<'_> {
             }
             self.state[index] = State::Blocked;
             chain.push(index);
-            next = self.delete_what_is_in_the_way(index);
+            next = self.write_blocking_deletions(index);
         }
         while let Some(index) = chain.pop() {
             self.write(index, State::Written);
@@ -125,7 +121,7 @@ impl Sorter<'_> {
     }
 
     /// Writes the deletions that `index` waits for, and returns the update that it waits for.
-    fn delete_what_is_in_the_way(&mut self, index: usize) -> Option<usize> {
+    fn write_blocking_deletions(&mut self, index: usize) -> Option<usize> {
         let change = self
             .changes
             .get(index)
@@ -139,16 +135,17 @@ impl Sorter<'_> {
             .holders
             .scopes
             .get(&(change.plugin.as_str(), &change.scope));
-        let before = [name, id, scope].map(Option::<&usize>::copied);
-        let mut update = None;
-        for before in before.into_iter().flatten() {
-            if self.changes[before].action == Action::Delete {
-                self.write(before, State::Written);
+        let blockers = [name.copied(), id.copied(), scope.copied()];
+
+        let mut blocking_update = None;
+        for blocker in blockers.into_iter().flatten() {
+            if self.changes[blocker].action == Action::Delete {
+                self.write(blocker, State::Written);
             } else {
-                update = Some(before);
+                blocking_update = Some(blocker);
             }
         }
-        update
+        blocking_update
     }
 
     fn write(&mut self, index: usize, state: State) {
@@ -159,7 +156,9 @@ impl Sorter<'_> {
 
         let Change { id, body, .. } = &self.changes[index];
         let mut body = body.clone();
-        if let (State::Nameless, Some(body)) = (state, &mut body) {
+        if state == State::Nameless
+            && let Some(body) = &mut body
+        {
             let mut fields = body.unpack();
             fields.remove("instance_name");
             *body = fields.into();

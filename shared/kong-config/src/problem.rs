@@ -50,7 +50,7 @@ impl EntryProblem {
         }
     }
 
-    pub(crate) fn position(&self) -> (usize, Option<usize>, &str) {
+    pub(crate) fn sort_key(&self) -> (usize, Option<usize>, &str) {
         (
             self.entry,
             ORDER.iter().position(|code| *code == self.code),

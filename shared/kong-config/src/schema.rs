@@ -15,7 +15,7 @@ pub use alias::{Alias, AliasTarget};
 use crate::scope::ScopeKind;
 
 /// Protocols of an entity if neither the user nor the plugin names any.
-const PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
+const DEFAULT_PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
 
 /// The schema of one plugin.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,6 +24,7 @@ pub struct Schema {
     /// Protocols of an entity that names none.
     pub protocols: BTreeSet<String>,
     /// What the plugin cannot be limited to.
+    // RENAME: forbidden_scopes
     pub forbidden: BTreeSet<ScopeKind>,
     /// Paths of secret fields that the schema does not mark, see [`crate::secret`].
     pub secrets: BTreeSet<String>,
@@ -78,7 +79,7 @@ impl Schema {
         if !answer.get("fields").is_some_and(Value::is_array) {
             return Err(NotASchema);
         }
-        let fields: BTreeMap<&str, &Value> = named(answer.get("fields")).collect();
+        let fields: BTreeMap<&str, &Value> = named_fields(answer.get("fields")).collect();
         let config = fields
             .get("config")
             .map(|config| Record::parse(config))
@@ -92,8 +93,9 @@ impl Schema {
                 .filter_map(Value::as_str)
                 .map(str::to_owned)
                 .collect(),
-            None => PROTOCOLS.map(str::to_owned).into(),
+            None => DEFAULT_PROTOCOLS.map(str::to_owned).into(),
         };
+        // A schema forbids a scope by requiring that field to equal null.
         let is_forbidden = |part: &ScopeKind| {
             fields
                 .get(part.as_str())
@@ -111,24 +113,24 @@ impl Schema {
 
     /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of `config`.
     pub fn of_entity(answer: &Value) -> Self {
-        let (protocols, forbidden, secrets) = Default::default();
         Self {
             config: Record::parse(answer),
-            protocols,
-            forbidden,
-            secrets,
+            protocols: BTreeSet::new(),
+            forbidden: BTreeSet::new(),
+            secrets: BTreeSet::new(),
         }
     }
 
     /// Whether the plugin has the field at a path such as `config.targets.*.key`.
+    // RENAME: has_field
     pub fn has(&self, path: &str) -> bool {
         let parts: Vec<&str> = path.split('.').collect();
-        matches!(parts.split_first(), Some((&"config", rest)) if self.config.has(rest))
+        matches!(parts.split_first(), Some((&"config", rest)) if self.config.has_path(rest))
     }
 }
 
 impl Record {
-    fn has(&self, path: &[&str]) -> bool {
+    fn has_path(&self, path: &[&str]) -> bool {
         let Some((name, rest)) = path.split_first() else {
             return true;
         };
@@ -136,16 +138,16 @@ impl Record {
             .fields
             .get(*name)
             .or_else(|| self.aliases.get(*name).map(|alias| &alias.field));
-        found.is_some_and(|field| field.has(rest))
+        found.is_some_and(|field| field.has_path(rest))
     }
 
     fn parse(value: &Value) -> Self {
         // A record can hold its fields in a schema of its own.
         let value = value.get("schema").unwrap_or(value);
-        let fields =
-            named(value.get("fields")).map(|(name, field)| (name.to_owned(), Field::parse(field)));
+        let fields = named_fields(value.get("fields"))
+            .map(|(name, field)| (name.to_owned(), Field::parse(field)));
         let fields: BTreeMap<String, Field> = fields.collect();
-        let aliases = named(value.get("shorthand_fields"))
+        let aliases = named_fields(value.get("shorthand_fields"))
             .filter(|(name, _)| !fields.contains_key(*name))
             .map(|(name, alias)| (name.to_owned(), Alias::parse(name, alias, &fields)))
             .collect();
@@ -153,6 +155,7 @@ impl Record {
     }
 
     /// The field at `path` below this record.
+    // RENAME: field_at
     pub fn at(&self, path: &[String]) -> Option<&Field> {
         let (first, rest) = path.split_first()?;
         let field = self.fields.get(first)?;
@@ -165,19 +168,19 @@ impl Record {
 }
 
 impl Field {
-    fn has(&self, path: &[&str]) -> bool {
+    fn has_path(&self, path: &[&str]) -> bool {
         match (&self.kind, path.split_first()) {
             (_, None) | (Kind::Any, _) => true,
-            (Kind::Record(record), _) => record.has(path),
+            (Kind::Record(record), _) => record.has_path(path),
             (Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner), Some((_, rest))) => {
-                inner.has(rest)
+                inner.has_path(rest)
             }
             _ => false,
         }
     }
 
     fn parse(value: &Value) -> Self {
-        let is = |name: &str| value.get(name) == Some(&Value::Bool(true));
+        let has_flag = |name: &str| value.get(name) == Some(&Value::Bool(true));
         let inner = |name: &str| Box::new(value.get(name).map(Self::parse).unwrap_or_default());
         let kind = match value.get("type").and_then(Value::as_str) {
             Some("string") => Kind::String,
@@ -192,22 +195,22 @@ impl Field {
         };
         Self {
             kind,
-            required: is("required"),
+            required: has_flag("required"),
             default: value
                 .get("default")
                 .filter(|default| !default.is_null())
                 .cloned(),
-            auto: is("auto"),
+            auto: has_flag("auto"),
             len_min: value.get("len_min").and_then(Value::as_u64),
-            encrypted: is("encrypted"),
-            referenceable: is("referenceable"),
+            encrypted: has_flag("encrypted"),
+            referenceable: has_flag("referenceable"),
         }
     }
 
     /// Kong or the plugin generates the value: Kong for `auto`, the plugin with a default that is new after each start
     /// of Kong (`session`: `secret`). The schema does not mark such defaults, but a fixed default is never encrypted.
     pub fn is_generated(&self) -> bool {
-        self.auto || self.encrypted && self.kind == Kind::String && self.default.is_some()
+        self.auto || (self.encrypted && self.kind == Kind::String && self.default.is_some())
     }
 
     pub fn is_secret(&self) -> bool {
@@ -215,8 +218,9 @@ impl Field {
     }
 }
 
-/// The pairs of a list of objects with one key each, or of an object.
-fn named(fields: Option<&Value>) -> impl Iterator<Item = (&str, &Value)> {
+/// The names and definitions of fields, which Kong writes as `[{name: definition}, …]` or as
+/// one object.
+fn named_fields(fields: Option<&Value>) -> impl Iterator<Item = (&str, &Value)> {
     let list = fields
         .and_then(Value::as_array)
         .into_iter()

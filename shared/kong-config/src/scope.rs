@@ -1,4 +1,8 @@
-//! The objects that a plugin can be limited to, and what references to them mean.
+//! Resolves the references in a plugin's [`Scope`].
+//!
+//! A plugin can be limited to a service, a route, a consumer or a consumer group; these are called
+//! *objects* here. Users refer to them by name or id, and Kong only by id. [`Index`] translates in
+//! both directions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -42,6 +46,7 @@ impl ScopeKind {
     }
 
     /// The name for people.
+    // RENAME: display_name
     pub fn readable(self) -> &'static str {
         if self == Self::ConsumerGroup {
             "consumer group"
@@ -52,8 +57,8 @@ impl ScopeKind {
 }
 
 impl Scope {
-    pub fn from_fn(of: impl FnMut(ScopeKind) -> Option<String>) -> Self {
-        let [service, route, consumer, consumer_group] = ScopeKind::ALL.map(of);
+    pub fn from_fn(reference_for: impl FnMut(ScopeKind) -> Option<String>) -> Self {
+        let [service, route, consumer, consumer_group] = ScopeKind::ALL.map(reference_for);
         Self {
             service,
             route,
@@ -156,16 +161,16 @@ pub struct Objects {
 /// Finds objects by id and name.
 #[derive(Debug)]
 pub struct Index<'a> {
-    parts: BTreeMap<ScopeKind, Names<'a>>,
+    parts: BTreeMap<ScopeKind, NameIndex<'a>>,
     /// Consumers, with their custom ids as names.
-    custom: Names<'a>,
+    custom_ids: NameIndex<'a>,
     routes: HashMap<&'a str, &'a Route>,
     /// By service: the protocols of all its routes.
     protocols: HashMap<&'a str, BTreeSet<&'a str>>,
 }
 
 #[derive(Debug, Default)]
-struct Names<'a> {
+struct NameIndex<'a> {
     /// By id: the name, if there is one.
     ids: HashMap<&'a str, Option<&'a str>>,
     /// By name: the ids.
@@ -183,7 +188,10 @@ pub enum ResolveError {
 impl<'a> Index<'a> {
     pub fn new(objects: &'a Objects) -> Self {
         let names = |list: &'a [Object]| {
-            Names::new(list.iter().map(|o| (o.id.as_str(), o.name.as_deref())))
+            NameIndex::new(
+                list.iter()
+                    .map(|object| (object.id.as_str(), object.name.as_deref())),
+            )
         };
         let routes = objects
             .routes
@@ -199,15 +207,15 @@ impl<'a> Index<'a> {
         Self {
             parts: BTreeMap::from([
                 (ScopeKind::Service, names(&objects.services)),
-                (ScopeKind::Route, Names::new(routes)),
+                (ScopeKind::Route, NameIndex::new(routes)),
                 (ScopeKind::Consumer, names(&objects.consumers)),
                 (ScopeKind::ConsumerGroup, names(&objects.consumer_groups)),
             ]),
-            custom: Names::new(
+            custom_ids: NameIndex::new(
                 objects
                     .consumers
                     .iter()
-                    .map(|c| (c.id.as_str(), c.custom_id.as_deref())),
+                    .map(|consumer| (consumer.id.as_str(), consumer.custom_id.as_deref())),
             ),
             routes: objects
                 .routes
@@ -229,22 +237,17 @@ impl<'a> Index<'a> {
             .get_key_value(text.to_ascii_lowercase().as_str())
             .map(|(id, _)| *id);
         let by_name = names.names.get(text).into_iter().flatten().copied();
-        let mut found: BTreeSet<&str> = by_name.chain(by_id).collect();
-        if found.is_empty() && part == ScopeKind::Consumer {
-            found.extend(
-                self.custom
-                    .names
-                    .get(text.strip_prefix(CUSTOM_ID).unwrap_or(text))
-                    .into_iter()
-                    .flatten(),
-            );
+        let mut matches: BTreeSet<&str> = by_name.chain(by_id).collect();
+        if matches.is_empty() && part == ScopeKind::Consumer {
+            let custom_id = text.strip_prefix(CUSTOM_ID).unwrap_or(text);
+            matches.extend(self.custom_ids.names.get(custom_id).into_iter().flatten());
         }
-        if found.len() > 1 {
+        if matches.len() > 1 {
             return Err(ResolveError::Ambiguous(
-                found.into_iter().map(str::to_owned).collect(),
+                matches.into_iter().map(str::to_owned).collect(),
             ));
         }
-        found.pop_first().ok_or(ResolveError::Unknown)
+        matches.pop_first().ok_or(ResolveError::Unknown)
     }
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
@@ -255,7 +258,8 @@ impl<'a> Index<'a> {
             .to_owned()
     }
 
-    /// Ids where the objects exist, else the text as it is.
+    /// Replaces each reference by its object's id. One that cannot be resolved stays unchanged.
+    // RENAME: resolve_ids
     pub fn resolved(&self, scope: &Scope) -> Scope {
         Scope::from_fn(|part| {
             scope
@@ -265,16 +269,18 @@ impl<'a> Index<'a> {
     }
 
     /// The scope without ids, where possible. Without a database, they can differ from node to node and from load to load.
+    // RENAME: to_portable
     pub fn portable(&self, scope: &Scope) -> Scope {
         let ids = self.resolved(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
-            let custom = self
-                .custom
-                .ids
-                .get(reference.as_str())
-                .filter(|_| part == ScopeKind::Consumer);
-            Some(custom.copied().flatten().map_or(reference, by_custom_id))
+            // A consumer without a username may still have a custom id.
+            if part == ScopeKind::Consumer
+                && let Some(Some(custom_id)) = self.custom_ids.ids.get(reference.as_str())
+            {
+                return Some(by_custom_id(custom_id));
+            }
+            Some(reference)
         })
     }
 
@@ -292,7 +298,7 @@ impl<'a> Index<'a> {
     }
 }
 
-impl<'a> Names<'a> {
+impl<'a> NameIndex<'a> {
     fn new(objects: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> Self {
         let mut index = Self::default();
         for (id, name) in objects {
@@ -344,9 +350,9 @@ mod tests {
     #[test]
     fn a_name_that_is_the_id_of_another_object_is_ambiguous() {
         let objects = objects();
-        let found =
+        let matches =
             Index::new(&objects).find(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
-        assert!(matches!(found, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
+        assert!(matches!(matches, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
     }
 
     #[test]

@@ -12,8 +12,8 @@ use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that Kong has.
 pub const MASK: &str = "****";
-/// Bytes below which a secret is short.
-const SHORT: usize = 6;
+/// A shorter secret is masked in a text only where it is a whole word.
+const SHORT_SECRET_BYTES: usize = 6;
 
 /// The secret fields of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,12 +30,12 @@ impl Secrets {
         let Some(schema) = schema else {
             return Self::all();
         };
-        let named = schema
+        let extra_paths = schema
             .secrets
             .iter()
             .map(|path| path.split('.').map(str::to_owned).collect());
         let mut secrets = Self {
-            paths: named.collect(),
+            paths: extra_paths.collect(),
         };
         let path = ["config".to_owned()];
         secrets.mark_record(&schema.config, &path);
@@ -52,7 +52,7 @@ impl Secrets {
 
     fn mark_record(&mut self, record: &Record, path: &[String]) {
         for (name, field) in &record.fields {
-            self.mark(field, child(path, name));
+            self.mark(field, child_path(path, name));
         }
     }
 
@@ -61,7 +61,7 @@ impl Secrets {
             _ if field.is_secret() => self.paths.push(path),
             Kind::Record(record) => self.mark_record(record, &path),
             Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
-                self.mark(inner, child(&path, "*"))
+                self.mark(inner, child_path(&path, "*"))
             }
             _ => {}
         }
@@ -70,16 +70,16 @@ impl Secrets {
     /// Kong returns a secret under its old name too, which the schema does not mark.
     fn mark_old_names(&mut self, record: &Record, path: &[String]) {
         for (name, alias) in &record.aliases {
-            let is_secret = match &alias.now {
+            let is_secret = match &alias.target {
                 AliasTarget::At(new) => new.iter().any(|new| self.touches(&[path, new].concat())),
                 AliasTarget::Ignored | AliasTarget::Unknown => false,
             };
             if is_secret || alias.field.is_secret() {
-                self.paths.push(child(path, name));
+                self.paths.push(child_path(path, name));
             }
         }
         for (name, field) in &record.fields {
-            self.mark_old_names_in(field, &child(path, name));
+            self.mark_old_names_in(field, &child_path(path, name));
         }
     }
 
@@ -87,7 +87,7 @@ impl Secrets {
         match &field.kind {
             Kind::Record(record) => self.mark_old_names(record, path),
             Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
-                self.mark_old_names_in(inner, &child(path, "*"))
+                self.mark_old_names_in(inner, &child_path(path, "*"))
             }
             _ => {}
         }
@@ -98,19 +98,20 @@ impl Secrets {
     }
 
     /// Whether the value at `path` is secret or contains a secret.
+    // RENAME: overlaps_secret
     pub fn touches(&self, path: &[String]) -> bool {
         self.paths.iter().any(|secret| overlap(secret, path))
     }
 
     /// Replaces the secrets of `body` in a text, such as a message of Kong's validator that quotes them.
     pub fn scrub(&self, body: &Value, text: &str) -> String {
-        let mut found = Vec::new();
-        self.collect_texts(&[], body, &mut found);
+        let mut secrets = Vec::new();
+        self.collect_secret_values(&[], body, &mut secrets);
         // Longer ones first, because one secret can contain another.
-        found.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        found
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        secrets
             .into_iter()
-            .fold(text.to_owned(), |text, secret| without(&text, &secret))
+            .fold(text.to_owned(), |text, secret| mask_in_text(&text, &secret))
     }
 
     /// Whether the body of a plugin entity has a secret value that is not masked.
@@ -120,24 +121,32 @@ impl Secrets {
         masked != *body
     }
 
-    fn collect_texts(&self, path: &[String], value: &Value, found: &mut Vec<String>) {
-        let mut below =
-            |part: &str, inner: &Value| self.collect_texts(&child(path, part), inner, found);
+    fn collect_secret_values(&self, path: &[String], value: &Value, secrets: &mut Vec<String>) {
         match value {
-            Value::Object(map) => map.iter().for_each(|(key, inner)| below(key, inner)),
-            Value::Array(list) => list
-                .iter()
-                .enumerate()
-                .for_each(|(n, inner)| below(&n.to_string(), inner)),
+            Value::Object(map) => {
+                for (key, inner) in map {
+                    self.collect_secret_values(&child_path(path, key), inner, secrets);
+                }
+            }
+            Value::Array(list) => {
+                for (index, inner) in list.iter().enumerate() {
+                    self.collect_secret_values(
+                        &child_path(path, &index.to_string()),
+                        inner,
+                        secrets,
+                    );
+                }
+            }
             Value::Null | Value::Bool(_) => {}
-            _ if is_vault_reference(value) || !self.covers(path) => {}
+            _ if is_vault_reference(value) || !self.is_within_secret(path) => {}
             Value::String(text) if text.is_empty() => {}
-            Value::String(text) => found.push(text.clone()),
-            Value::Number(number) => found.push(number.to_string()),
+            Value::String(text) => secrets.push(text.clone()),
+            Value::Number(number) => secrets.push(number.to_string()),
         }
     }
 
-    fn covers(&self, path: &[String]) -> bool {
+    /// Whether `path` is a secret path or lies below one.
+    fn is_within_secret(&self, path: &[String]) -> bool {
         self.paths
             .iter()
             .any(|secret| secret.len() <= path.len() && overlap(secret, path))
@@ -156,7 +165,7 @@ impl Secrets {
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {
-        if self.covers(path) {
+        if self.is_within_secret(path) {
             return mask(value);
         }
         let inner: Vec<(String, &mut Value)> = match value {
@@ -181,7 +190,7 @@ impl Secrets {
     }
 }
 
-pub(crate) fn child(path: &[String], part: &str) -> Vec<String> {
+pub(crate) fn child_path(path: &[String], part: &str) -> Vec<String> {
     [path, &[part.to_owned()]].concat()
 }
 
@@ -194,21 +203,19 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
 }
 
 /// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part of any other.
-fn without(text: &str, secret: &str) -> String {
-    let is_inside = |at: usize| {
-        let around = [
-            text[..at].chars().next_back(),
-            text[at + secret.len()..].chars().next(),
-        ];
-        secret.len() < SHORT && around.into_iter().flatten().any(char::is_alphanumeric)
-    };
+fn mask_in_text(text: &str, secret: &str) -> String {
     let mut out = String::new();
-    let mut done = 0;
-    for (at, _) in text.match_indices(secret).filter(|(at, _)| !is_inside(*at)) {
-        out.extend([&text[done..at], MASK]);
-        done = at + secret.len();
+    let mut copied_until = 0;
+    for (at, _) in text.match_indices(secret) {
+        let is_inside_word = text[..at].ends_with(char::is_alphanumeric)
+            || text[at + secret.len()..].starts_with(char::is_alphanumeric);
+        if secret.len() < SHORT_SECRET_BYTES && is_inside_word {
+            continue;
+        }
+        out.extend([&text[copied_until..at], MASK]);
+        copied_until = at + secret.len();
     }
-    out + &text[done..]
+    out + &text[copied_until..]
 }
 
 /// Replaces every single value in `value` by the mask, except null and references to vaults.

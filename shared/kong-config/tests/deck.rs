@@ -1,4 +1,5 @@
-//! decK files as users write them, and what kctl makes of them.
+//! Tests reading and writing decK files, and editing Kong's declarative files. This file has the
+//! helpers that the modules share.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -15,7 +16,7 @@ mod deck {
     use kctl_kong_config::deck::{DeckContents, DeckProblem, Source, read};
     use proptest::prelude::ProptestConfig;
 
-    /// Many more in release builds, for a thorough run.
+    /// Runs `number` cases of a property, and 100 times as many in a release build.
     pub fn cases(number: u32) -> ProptestConfig {
         let cases = if cfg!(debug_assertions) {
             number
@@ -60,13 +61,13 @@ mod deck {
         read_all(&[("kong.yml", text)])
     }
 
-    /// Reads plugins in a list at the top, below the first line.
+    /// Reads `text` as the elements of a top-level `plugins` list. It begins in line 3 of the file.
     pub fn read_plugins(text: &str) -> Result<DeckContents, Vec<DeckProblem>> {
         read_one(&format!("_format_version: \"3.0\"\nplugins:\n{text}"))
     }
 
     /// The code, place and message of each problem.
-    pub fn told(result: Result<DeckContents, Vec<DeckProblem>>) -> Vec<String> {
+    pub fn problem_lines(result: Result<DeckContents, Vec<DeckProblem>>) -> Vec<String> {
         result
             .unwrap_err()
             .iter()

@@ -1,9 +1,11 @@
-//! Finds for each element of a wanted list the element that it stands for in the live list, so that a masked value gets
-//! its own secret back and not that of a neighbour.
+//! Pairs the elements of a list in the user's file (`wanted`) with those in Kong (`live`).
+//!
+//! A masked value (`****`) means "keep Kong's value". The user may have reordered the list, so
+//! without pairing, an element could get the secret of its neighbour.
 
 use serde_json::Value;
 
-use super::filled;
+use super::canonical_value;
 use crate::schema::Field;
 use crate::secret::is_masked;
 
@@ -14,58 +16,63 @@ pub(super) fn align<'a>(
     wanted: &[Value],
     live: &'a [Value],
 ) -> Vec<Option<&'a Value>> {
-    let forms = |list: &[Value]| {
-        list.iter()
-            .map(|value| filled(element, value))
-            .collect::<Vec<_>>()
-    };
-    let wanted = forms(wanted);
-    let forms = forms(live);
+    let wanted = canonical_elements(element, wanted);
+    let candidates = canonical_elements(element, live);
+    // Positions mean something only if no element was added or removed.
     let same_length = wanted.len() == live.len();
-    let mut free = vec![true; live.len()];
-    let mut found: Vec<Option<usize>> = vec![None; wanted.len()];
+    let mut is_free = vec![true; live.len()];
+    let mut counterparts = vec![None; wanted.len()];
 
-    // Match in three passes, the most certain first. Pass 1: elements that agree at the same position.
-    for (index, wanted) in wanted.iter().enumerate() {
-        if same_length && agrees(wanted, &forms[index]) {
-            (found[index], free[index]) = (Some(index), false);
+    // Match in three passes, the most certain first. Pass 1: equal elements at the same position.
+    for (index, value) in wanted.iter().enumerate() {
+        if same_length && is_equal_except_masks(value, &candidates[index]) {
+            counterparts[index] = Some(&live[index]);
+            is_free[index] = false;
         }
     }
 
-    // Pass 2: an element that agrees with exactly one free live element.
-    for (found, wanted) in found
-        .iter_mut()
-        .zip(&wanted)
-        .filter(|(found, _)| found.is_none())
-    {
-        let mut agreeing =
-            (0..forms.len()).filter(|index| free[*index] && agrees(wanted, &forms[*index]));
-        if let (Some(index), None) = (agreeing.next(), agreeing.next()) {
-            (*found, free[index]) = (Some(index), false);
+    // Pass 2: an element that equals exactly one free live element.
+    for (counterpart, value) in counterparts.iter_mut().zip(&wanted) {
+        if counterpart.is_some() {
+            continue;
+        }
+        let mut matches = (0..live.len())
+            .filter(|&index| is_free[index] && is_equal_except_masks(value, &candidates[index]));
+        if let Some(index) = matches.next()
+            && matches.next().is_none()
+        {
+            *counterpart = Some(&live[index]);
+            is_free[index] = false;
         }
     }
 
     // Pass 3: the position alone, if that live element is still free.
-    let by_position = |index: usize| (same_length && free[index]).then_some(index);
-    found
-        .into_iter()
-        .enumerate()
-        .map(|(index, found)| live.get(found.or(by_position(index))?))
+    for (index, counterpart) in counterparts.iter_mut().enumerate() {
+        if counterpart.is_none() && same_length && is_free[index] {
+            *counterpart = Some(&live[index]);
+        }
+    }
+    counterparts
+}
+
+fn canonical_elements(element: &Field, list: &[Value]) -> Vec<Value> {
+    list.iter()
+        .map(|value| canonical_value(element, value))
         .collect()
 }
 
-fn agrees(wanted: &Value, live: &Value) -> bool {
+fn is_equal_except_masks(wanted: &Value, live: &Value) -> bool {
     match (wanted, live) {
         _ if is_masked(wanted) => true,
-        (Value::Object(wanted), Value::Object(live)) => wanted
-            .iter()
-            .all(|(name, value)| agrees(value, live.get(name).unwrap_or(&Value::Null))),
+        (Value::Object(wanted), Value::Object(live)) => wanted.iter().all(|(name, value)| {
+            is_equal_except_masks(value, live.get(name).unwrap_or(&Value::Null))
+        }),
         (Value::Array(wanted), Value::Array(live)) => {
             wanted.len() == live.len()
                 && wanted
                     .iter()
                     .zip(live)
-                    .all(|(wanted, live)| agrees(wanted, live))
+                    .all(|(wanted, live)| is_equal_except_masks(wanted, live))
         }
         _ => wanted == live,
     }

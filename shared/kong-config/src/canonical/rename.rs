@@ -1,4 +1,5 @@
-//! Moves values from the old names of fields to the new ones.
+//! Moves values from the deprecated names of fields to the current ones, as Kong does: `redis_host`
+//! becomes `redis.host`.
 
 use std::borrow::Cow;
 
@@ -7,17 +8,17 @@ use serde_json::{Map, Value};
 use crate::schema::{Alias, AliasTarget, Record};
 
 /// The fields of a record under their present names. A value under the new name wins over the one under the old name.
-pub(super) fn renamed<'a>(
+pub(super) fn apply_aliases<'a>(
     record: &Record,
     given: &'a Map<String, Value>,
 ) -> Cow<'a, Map<String, Value>> {
     if record.aliases.is_empty() || !given.keys().any(|name| record.aliases.contains_key(name)) {
         return Cow::Borrowed(given);
     }
-    let kept = given
+    let current_fields = given
         .iter()
         .filter(|(name, _)| !record.aliases.contains_key(*name));
-    let mut config: Map<String, Value> = kept
+    let mut config: Map<String, Value> = current_fields
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     for (name, alias) in &record.aliases {
@@ -34,7 +35,7 @@ fn move_to_new_names(
     value: &Value,
     config: &mut Map<String, Value>,
 ) {
-    let AliasTarget::At(paths) = &alias.now else {
+    let AliasTarget::At(paths) = &alias.target else {
         return;
     };
     // Enterprise's `redis.timeout` stands for three fields and has no effect if it is null.
@@ -52,9 +53,9 @@ fn set_if_unset(config: &mut Map<String, Value>, path: &[String], value: Value) 
     match path {
         [] => {}
         [name] => {
-            let present = config.entry(name.clone()).or_insert(Value::Null);
-            if present.is_null() {
-                *present = value;
+            let slot = config.entry(name.clone()).or_insert(Value::Null);
+            if slot.is_null() {
+                *slot = value;
             }
         }
         [name, rest @ ..] => {

@@ -1,3 +1,5 @@
+//! Tests which configurations count as equal, and which body is sent to Kong.
+
 use serde_json::json;
 
 use super::*;
@@ -12,14 +14,14 @@ fn object(value: Value) -> Map<String, Value> {
 }
 
 /// The canonical form of a configuration, without nulls.
-fn form(plugin: &str, config: Value) -> Value {
-    let mut form = canonical(&schema(plugin), &object(config));
-    form.retain(|_, value| !value.is_null());
-    Value::Object(form)
+fn canonical_form(plugin: &str, config: Value) -> Value {
+    let mut canonical_form = canonical(&schema(plugin), &object(config));
+    canonical_form.retain(|_, value| !value.is_null());
+    Value::Object(canonical_form)
 }
 
-fn same(plugin: &str, one: Value, other: Value) {
-    assert_eq!(form(plugin, one), form(plugin, other));
+fn assert_equivalent(plugin: &str, one: Value, other: Value) {
+    assert_eq!(canonical_form(plugin, one), canonical_form(plugin, other));
 }
 
 #[test]
@@ -28,32 +30,38 @@ fn defaults_are_filled_in() {
         json!({"host": null, "port": 6379, "username": null, "password": null, "ssl": false});
     let filled = json!({"minute": 5, "limit_by": "consumer", "fault_tolerant": true, "error_code": 429, "sync_rate": -1,
         "redis": redis});
-    assert_eq!(form("rate-limiting", json!({"minute": 5})), filled);
+    assert_eq!(
+        canonical_form("rate-limiting", json!({"minute": 5})),
+        filled
+    );
 }
 
 #[test]
 fn an_explicit_null_differs_from_the_default_unless_the_field_is_required() {
     assert_eq!(
-        form("rate-limiting", json!({"error_code": null})).get("error_code"),
+        canonical_form("rate-limiting", json!({"error_code": null})).get("error_code"),
         None
     );
-    same("rate-limiting", json!({"sync_rate": null}), json!({}));
+    assert_equivalent("rate-limiting", json!({"sync_rate": null}), json!({}));
 }
 
 #[test]
-fn a_missing_record_has_its_own_default_and_a_given_one_has_not() {
-    assert_eq!(form("shapes", json!({}))["queue"]["max_batch_size"], 200);
+fn a_records_default_applies_only_if_the_record_is_missing() {
     assert_eq!(
-        form("shapes", json!({"queue": {"max_retry_time": 1}}))["queue"]["max_batch_size"],
+        canonical_form("shapes", json!({}))["queue"]["max_batch_size"],
+        200
+    );
+    assert_eq!(
+        canonical_form("shapes", json!({"queue": {"max_retry_time": 1}}))["queue"]["max_batch_size"],
         1
     );
 }
 
 #[test]
 fn an_optional_record_is_filled_only_if_it_is_given() {
-    assert_eq!(form("shapes", json!({})).get("account"), None);
+    assert_eq!(canonical_form("shapes", json!({})).get("account"), None);
     assert_eq!(
-        form("shapes", json!({"account": {}}))["account"],
+        canonical_form("shapes", json!({"account": {}}))["account"],
         json!({"key_id": null, "key_set": "acme"})
     );
 }
@@ -61,18 +69,18 @@ fn an_optional_record_is_filled_only_if_it_is_given() {
 #[test]
 fn old_names_stand_for_the_new_ones() {
     let new = json!({"redis": {"host": "r", "port": 1}});
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"redis_host": "r", "redis_port": 1}),
         new.clone(),
     );
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"redis_host": "old", "redis": {"host": "r"}, "redis_port": 1}),
         new,
     );
     // Kong returns both names, also if they are null.
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"redis_host": null, "redis": {"host": "r"}}),
         json!({"redis": {"host": "r"}}),
@@ -81,42 +89,42 @@ fn old_names_stand_for_the_new_ones() {
 
 #[test]
 fn an_empty_string_is_null_unless_the_schema_allows_it() {
-    same("rate-limiting", json!({"header_name": ""}), json!({}));
-    assert_eq!(form("shapes", json!({"text": ""}))["text"], "");
+    assert_equivalent("rate-limiting", json!({"header_name": ""}), json!({}));
+    assert_eq!(canonical_form("shapes", json!({"text": ""}))["text"], "");
 }
 
 #[test]
-fn sets_have_no_order_and_arrays_have() {
-    same(
+fn order_matters_in_arrays_but_not_in_sets() {
+    assert_equivalent(
         "shapes",
         json!({"methods": ["b", "a", "b"]}),
         json!({"methods": ["a", "b"]}),
     );
     assert_ne!(
-        form("shapes", json!({"paths": ["b", "a"]})),
-        form("shapes", json!({"paths": ["a", "b"]}))
+        canonical_form("shapes", json!({"paths": ["b", "a"]})),
+        canonical_form("shapes", json!({"paths": ["a", "b"]}))
     );
 }
 
 #[test]
 fn numbers_and_empty_collections_have_one_form() {
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"minute": 5.0}),
         json!({"minute": 5}),
     );
     // What Kong 3.9.1 returned for the first one.
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"sync_rate": 446.3333333333333}),
         json!({"sync_rate": 446.33333333333}),
     );
-    same(
+    assert_equivalent(
         "rate-limiting",
         json!({"minute": 123_456_789_012_345_678_i64}),
         json!({"minute": 1.234_567_890_123_5e17}),
     );
-    same(
+    assert_equivalent(
         "shapes",
         json!({"headers": [], "paths": {}, "account": []}),
         json!({"headers": {}, "paths": [], "account": {}}),
@@ -146,12 +154,15 @@ fn a_generated_value_stays_if_the_user_gives_none() {
                 .is_empty()
         );
     }
-    let own = object(json!({"provision_key": "own"}));
-    assert_eq!(writable(&schema("oauth2"), &own, Some(&live)).unwrap(), own);
+    let explicit_key = object(json!({"provision_key": "own"}));
+    assert_eq!(
+        writable(&schema("oauth2"), &explicit_key, Some(&live)).unwrap(),
+        explicit_key
+    );
 }
 
 #[test]
-fn a_masked_value_is_the_one_that_kong_has() {
+fn a_masked_value_is_replaced_by_kongs_value() {
     let live = object(json!({"redis": {"host": "r", "password": "s3cret"}}));
     let wanted = object(json!({"redis": {"host": "other", "password": "****"}}));
     let schema = schema("rate-limiting");
@@ -175,18 +186,25 @@ fn masked_values_in_a_list_follow_their_elements() {
         writable(&schema("shapes"), &wanted, Some(&live))
             .map(|mut body| body.remove("targets").unwrap())
     };
+
+    // The user swaps the elements.
     let swapped = json!([{"name": "b", "key": "****"}, {"name": "a", "key": "****"}]);
     assert_eq!(
         body(swapped).unwrap(),
         json!([{"name": "b", "key": "2"}, {"name": "a", "key": "1"}])
     );
+
+    // The user edits one in place.
     let edited = json!([target("a", "****"), {"name": "c", "key": "****"}]);
     assert_eq!(
         body(edited).unwrap(),
         json!([target("a", "1"), {"name": "c", "key": "2"}])
     );
+
+    // The user removes one.
     let shorter = json!([{"name": "b", "key": "****"}]);
     assert_eq!(body(shorter).unwrap(), json!([{"name": "b", "key": "2"}]));
+
     // Moved and edited at once: neither secret is certain.
     let unclear = json!([{"name": "b", "key": "****"}, {"name": "c", "key": "****"}]);
     assert_eq!(body(unclear), Err(vec!["config.targets.1.key".to_owned()]));

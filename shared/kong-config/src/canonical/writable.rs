@@ -1,8 +1,11 @@
-//! The configuration to send to Kong.
+//! Builds the `config` to send to Kong from the user's (`wanted`) and Kong's current one (`live`).
+//!
+//! A write replaces the whole configuration. So two kinds of values must be copied from `live`:
+//! secrets that the user's file masks (`****`), and values that Kong would otherwise generate anew.
 
 use serde_json::{Map, Value};
 
-use super::{align::align, is_unset, rename::renamed};
+use super::{align::align, is_unset, rename::apply_aliases};
 use crate::schema::{Field, Kind, Record, Schema};
 use crate::secret::{contains_mask, is_masked};
 
@@ -10,28 +13,30 @@ use crate::secret::{contains_mask, is_masked};
 /// and the user does not give, and values that the user's file masks. Kong fills in the defaults.
 ///
 /// Fails with the paths of masked values that have no counterpart in Kong.
+// RENAME: build_writable
 pub fn writable(
     schema: &Schema,
     wanted: &Map<String, Value>,
     live: Option<&Map<String, Value>>,
 ) -> Result<Map<String, Value>, Vec<String>> {
-    let mut writer = Writer {
-        missing: Vec::new(),
+    let mut builder = ConfigBuilder {
+        unresolved_masks: Vec::new(),
     };
-    let config = writer.record(&schema.config, wanted, live, "config");
-    if writer.missing.is_empty() {
+    let config = builder.build_record(&schema.config, wanted, live, "config");
+    if builder.unresolved_masks.is_empty() {
         Ok(config)
     } else {
-        Err(writer.missing)
+        Err(builder.unresolved_masks)
     }
 }
 
-struct Writer {
-    missing: Vec<String>,
+struct ConfigBuilder {
+    /// The paths of masked values for which Kong has no value.
+    unresolved_masks: Vec<String>,
 }
 
-impl Writer {
-    fn record(
+impl ConfigBuilder {
+    fn build_record(
         &mut self,
         record: &Record,
         wanted: &Map<String, Value>,
@@ -43,7 +48,7 @@ impl Writer {
                 .filter(|value| !value.is_null())
         };
         let mut config = Map::new();
-        for (name, value) in renamed(record, wanted).iter() {
+        for (name, value) in apply_aliases(record, wanted).iter() {
             let field = record.fields.get(name);
             let value = match field {
                 // Kong rejects null in a required field, and stores it in a generated one.
@@ -53,13 +58,16 @@ impl Writer {
                     continue;
                 }
                 Some(field) if is_unset(field, value) => Value::Null,
-                _ => self.value(field, value, live(name), &format!("{path}.{name}")),
+                _ => self.build_value(field, value, live(name), &format!("{path}.{name}")),
             };
             config.insert(name.clone(), value);
         }
+
+        // Keep the generated values that the user does not give.
         for (name, field) in &record.fields {
             if !config.contains_key(name)
-                && let Some(value) = self.generated(field, live(name), &format!("{path}.{name}"))
+                && let Some(value) =
+                    self.copy_generated(field, live(name), &format!("{path}.{name}"))
             {
                 config.insert(name.clone(), value);
             }
@@ -68,7 +76,7 @@ impl Writer {
     }
 
     /// The live value of a generated field, or of a record that holds one.
-    fn generated(&mut self, field: &Field, live: Option<&Value>, path: &str) -> Option<Value> {
+    fn copy_generated(&mut self, field: &Field, live: Option<&Value>, path: &str) -> Option<Value> {
         match &field.kind {
             _ if field.is_generated() => live.cloned(),
             Kind::Record(inner) if field.required => {
@@ -78,14 +86,14 @@ impl Writer {
                     .and_then(Value::as_object)
                     .cloned()
                     .unwrap_or_default();
-                let config = self.record(inner, &default, live?.as_object(), path);
+                let config = self.build_record(inner, &default, live?.as_object(), path);
                 (config != default).then_some(Value::Object(config))
             }
             _ => None,
         }
     }
 
-    fn value(
+    fn build_value(
         &mut self,
         field: Option<&Field>,
         value: &Value,
@@ -94,70 +102,88 @@ impl Writer {
     ) -> Value {
         if is_masked(value) {
             let Some(live) = live.filter(|live| !is_masked(live)) else {
-                self.missing.push(path.to_owned());
+                self.unresolved_masks.push(path.to_owned());
                 return Value::Null;
             };
-            return self.value(field, live, None, path);
+            return self.build_value(field, live, None, path);
         }
 
         match (field.map(|field| &field.kind), value) {
-            (Some(Kind::Record(inner)), Value::Object(wanted)) => {
-                Value::Object(self.record(inner, wanted, live.and_then(Value::as_object), path))
-            }
-            (kind, Value::Object(wanted)) => {
-                let values = if let Some(Kind::Map(values)) = kind {
-                    Some(&**values)
-                } else {
-                    None
-                };
-                let live = live.and_then(Value::as_object);
-                let pairs = wanted.iter().map(|(key, value)| {
-                    let live = live.and_then(|live| live.get(key));
-                    (
-                        key.clone(),
-                        self.value(values, value, live, &format!("{path}.{key}")),
-                    )
-                });
-                pairs.collect()
-            }
-            (kind, Value::Array(wanted)) => {
-                let any = Field::default();
-                let element = if let Some(Kind::Array(element) | Kind::Set(element)) = kind {
-                    element
-                } else {
-                    &any
-                };
-                let live = live
-                    .and_then(Value::as_array)
-                    .filter(|_| needs_live(element, value));
-                let live = live.map_or_else(
-                    || vec![None; wanted.len()],
-                    |live| align(element, wanted, live),
-                );
-                let pairs = wanted.iter().zip(live).enumerate();
-                pairs
-                    .map(|(index, (value, live))| {
-                        self.value(Some(element), value, live, &format!("{path}.{index}"))
-                    })
-                    .collect()
-            }
+            (Some(Kind::Record(inner)), Value::Object(wanted)) => Value::Object(self.build_record(
+                inner,
+                wanted,
+                live.and_then(Value::as_object),
+                path,
+            )),
+            (kind, Value::Object(wanted)) => self.build_map(kind, wanted, live, path),
+            (kind, Value::Array(wanted)) => self.build_list(kind, wanted, live, path),
             _ => value.clone(),
         }
+    }
+
+    fn build_map(
+        &mut self,
+        kind: Option<&Kind>,
+        wanted: &Map<String, Value>,
+        live: Option<&Value>,
+        path: &str,
+    ) -> Value {
+        let value_field = match kind {
+            Some(Kind::Map(field)) => Some(field.as_ref()),
+            _ => None,
+        };
+        let mut map = Map::new();
+        for (key, value) in wanted {
+            let live_value = live.and_then(|live| live.get(key));
+            let value = self.build_value(value_field, value, live_value, &format!("{path}.{key}"));
+            map.insert(key.clone(), value);
+        }
+        Value::Object(map)
+    }
+
+    fn build_list(
+        &mut self,
+        kind: Option<&Kind>,
+        wanted: &[Value],
+        live: Option<&Value>,
+        path: &str,
+    ) -> Value {
+        let untyped = Field::default();
+        let element = match kind {
+            Some(Kind::Array(element) | Kind::Set(element)) => element,
+            _ => &untyped,
+        };
+        let counterparts = match live {
+            Some(Value::Array(live)) if needs_live(element, wanted) => align(element, wanted, live),
+            _ => vec![None; wanted.len()],
+        };
+        wanted
+            .iter()
+            .enumerate()
+            .map(|(index, value)| {
+                self.build_value(
+                    Some(element),
+                    value,
+                    counterparts[index],
+                    &format!("{path}.{index}"),
+                )
+            })
+            .collect()
     }
 }
 
 /// Whether a part of the list comes from Kong: a masked value, or a generated one that the user does not give.
-fn needs_live(element: &Field, list: &Value) -> bool {
-    contains_mask(list) || holds_generated(element)
+fn needs_live(element: &Field, list: &[Value]) -> bool {
+    list.iter().any(contains_mask) || has_generated_field(element)
 }
 
-fn holds_generated(field: &Field) -> bool {
+fn has_generated_field(field: &Field) -> bool {
     match &field.kind {
-        Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => holds_generated(inner),
+        Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => has_generated_field(inner),
         Kind::Record(record) => record
             .fields
             .values()
-            .any(|field| field.is_generated() || holds_generated(field)),
+            .any(|field| field.is_generated() || has_generated_field(field)),
         _ => false,
     }
 }

@@ -1,11 +1,12 @@
-//! Turns matches into changes.
+//! The last step of a comparison: turns an entry and its live entity into a [`Change`], with the
+//! body to send to Kong and the list of fields that differ.
 
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 
 use super::diff::diff;
-use super::entity::{blank, body, form};
+use super::entity::{build_body, comparable_form, default_form};
 use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
@@ -20,7 +21,7 @@ pub(super) struct ChangeBuilder<'a, 'b> {
     /// By plugin.
     secrets: BTreeMap<&'b str, Secrets>,
     /// For a plugin without a schema.
-    unknown: Secrets,
+    all_secret: Secrets,
 }
 
 impl<'a, 'b> ChangeBuilder<'a, 'b> {
@@ -33,36 +34,35 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             input,
             objects,
             secrets: secrets.collect(),
-            unknown: Secrets::all(),
+            all_secret: Secrets::all(),
         }
     }
 
-    /// The change that gives an entry its entity. `None`: Kong has it as described.
-    pub fn change(&self, found: &Match) -> Result<Option<Change>, Vec<EntryProblem>> {
-        let claim = &found.claim;
-        let entry = claim.entry;
-        let live = found.live.map(|row| row.fields.unpack());
+    /// The creation or update for an entry; `None` if Kong already has it as described.
+    pub fn build_change(&self, pair: &Match) -> Result<Option<Change>, Vec<EntryProblem>> {
+        let wanted = &pair.wanted;
+        let entry = wanted.entry;
+        let live = pair.live.map(|row| row.fields.unpack());
         let live_config = live
             .as_ref()
             .and_then(|fields| fields.get("config")?.as_object());
         let config =
-            writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
-                let problem = |field: String| {
-                    let message = format!("`{field}` is masked, but Kong has no value to keep");
-                    EntryProblem::new(Code::CONFIG_MASKED_VALUE, claim.index, &field, message)
-                };
-                paths.into_iter().map(problem).collect::<Vec<_>>()
+            writable(wanted.schema, &entry.config.unpack(), live_config).map_err(|paths| {
+                paths
+                    .iter()
+                    .map(|field| unresolved_mask(wanted.index, field))
+                    .collect::<Vec<_>>()
             })?;
 
-        let body = body(claim, &found.id, config, live.as_ref());
-        let schema = Some(claim.schema);
-        let new = form(&body, schema);
+        let body = build_body(wanted, &pair.id, config, live.as_ref());
+        let schema = Some(wanted.schema);
+        let new = comparable_form(&body, schema);
         let old = match &live {
-            Some(live) if found.keeps_id() => form(live, schema),
-            _ => blank(schema),
+            Some(live) if pair.keeps_id() => comparable_form(live, schema),
+            _ => default_form(schema),
         };
         let fields = diff(&old, &new, self.secrets(&entry.name));
-        let action = if found.keeps_id() {
+        let action = if pair.keeps_id() {
             Action::Update
         } else {
             Action::Create
@@ -71,17 +71,17 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             return Ok(None);
         }
 
-        let old_instance_name = found
-            .live
-            .filter(|_| found.keeps_id())
-            .and_then(|live| live.instance_name.clone());
+        let old_instance_name = match pair.live {
+            Some(live) if action == Action::Update => live.instance_name.clone(),
+            _ => None,
+        };
         Ok(Some(Change {
             action,
-            entry: Some(claim.index),
-            id: found.id.clone(),
+            entry: Some(wanted.index),
+            id: pair.id.clone(),
             plugin: entry.name.clone(),
-            names: self.objects.portable(&claim.scope),
-            scope: claim.scope.clone(),
+            names: self.objects.portable(&wanted.scope),
+            scope: wanted.scope.clone(),
             instance_name: entry.instance_name.clone(),
             old_instance_name,
             fields,
@@ -89,7 +89,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         }))
     }
 
-    pub fn delete(&self, live: &Row) -> Change {
+    pub fn build_deletion(&self, live: &Row) -> Change {
         let schema = self.input.schemas.get(&live.plugin);
         Change {
             action: Action::Delete,
@@ -101,8 +101,8 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),
             fields: diff(
-                &form(&live.fields.unpack(), schema),
-                &blank(schema),
+                &comparable_form(&live.fields.unpack(), schema),
+                &default_form(schema),
                 self.secrets(&live.plugin),
             ),
             body: None,
@@ -110,6 +110,11 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     }
 
     fn secrets(&self, plugin: &str) -> &Secrets {
-        self.secrets.get(plugin).unwrap_or(&self.unknown)
+        self.secrets.get(plugin).unwrap_or(&self.all_secret)
     }
+}
+
+fn unresolved_mask(entry: usize, field: &str) -> EntryProblem {
+    let message = format!("`{field}` is masked, but Kong has no value to keep");
+    EntryProblem::new(Code::CONFIG_MASKED_VALUE, entry, field, message)
 }

@@ -31,47 +31,55 @@ impl FieldChange {
 
 /// Compares two entities in their canonical form.
 pub(super) fn diff(old: &Value, new: &Value, secrets: &Secrets) -> Vec<FieldChange> {
-    let mut found = Vec::new();
-    below(&mut Vec::new(), old, new, secrets, &mut found);
-    found.shrink_to_fit();
-    found
+    let mut changes = Vec::new();
+    collect_changes(&mut Vec::new(), old, new, secrets, &mut changes);
+    changes.shrink_to_fit();
+    changes
 }
 
-fn below(
+/// Appends the differences at and below `path` to `changes`.
+fn collect_changes(
     path: &mut Vec<String>,
     old: &Value,
     new: &Value,
     secrets: &Secrets,
-    found: &mut Vec<FieldChange>,
+    changes: &mut Vec<FieldChange>,
 ) {
     if old == new {
         return;
     }
-    let before = found.len();
+    let count_before = changes.len();
     match (old, new) {
         (Value::Object(_) | Value::Null, Value::Object(_) | Value::Null) => {
-            let [known, wanted] = [old, new].map(|value| value.as_object().into_iter().flatten());
-            let added = wanted.filter(|(name, _)| old.get(name).is_none());
-            for (name, _) in known.chain(added) {
+            let old_fields = old.as_object().into_iter().flatten();
+            let added_fields = new
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter(|(name, _)| old.get(name).is_none());
+            for (name, _) in old_fields.chain(added_fields) {
                 path.push(name.clone());
-                below(path, &old[name], &new[name], secrets, found);
+                collect_changes(path, &old[name], &new[name], secrets, changes);
                 path.pop();
             }
         }
+        // Only lists of records are compared element by element.
         (Value::Array(old), Value::Array(new))
             if old.len() == new.len() && old.iter().any(Value::is_object) =>
         {
             for (index, (old, new)) in old.iter().zip(new).enumerate() {
                 path.push(index.to_string());
-                below(path, old, new, secrets, found);
+                collect_changes(path, old, new, secrets, changes);
                 path.pop();
             }
         }
         _ => {}
     }
-    // Scalars, and values that differ although none of their fields does: null and a record without values.
-    if found.len() == before {
-        found.push(FieldChange {
+
+    // If no nested field was reported, report the value as a whole. This covers scalars, other
+    // lists, and null against a record without values.
+    if changes.len() == count_before {
+        changes.push(FieldChange {
             path: path.join("."),
             old: old.clone(),
             new: new.clone(),

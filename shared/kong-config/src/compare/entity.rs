@@ -12,11 +12,11 @@ use crate::schema::Schema;
 pub const TAG: &str = "kctl";
 
 pub fn has_tag(entity: &Map<String, Value>) -> bool {
-    names(entity, "tags").is_some_and(|tags| tags.contains(TAG))
+    string_set(entity, "tags").is_some_and(|tags| tags.contains(TAG))
 }
 
 /// Fields of an entity that an [`Entry`](crate::Entry) decides, and those that Kong sets itself.
-const KNOWN: [&str; 16] = [
+const KNOWN_FIELDS: [&str; 16] = [
     "id",
     "name",
     "config",
@@ -37,13 +37,13 @@ const KNOWN: [&str; 16] = [
 
 /// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so fields of `live` that an entry cannot describe
 /// (Enterprise's `partials` and `condition`) are kept.
-pub(super) fn body(
-    claim: &ResolvedEntry,
+pub(super) fn build_body(
+    wanted: &ResolvedEntry,
     id: &str,
     config: Map<String, Value>,
     live: Option<&Map<String, Value>>,
 ) -> Map<String, Value> {
-    let entry = claim.entry;
+    let entry = wanted.entry;
     let mut body = Map::new();
     let mut set = |name: &str, value: Value| body.insert(name.to_owned(), value);
     set("id", json!(id));
@@ -51,7 +51,7 @@ pub(super) fn body(
     if let Some(name) = &entry.instance_name {
         set("instance_name", json!(name));
     }
-    for (part, id) in claim.scope.parts() {
+    for (part, id) in wanted.scope.parts() {
         set(part.as_str(), json!({ "id": id }));
     }
     set("enabled", json!(entry.enabled));
@@ -59,39 +59,30 @@ pub(super) fn body(
     if let Some(protocols) = &entry.protocols {
         set("protocols", json!(protocols));
     }
-    set(
-        "tags",
-        json!(
-            entry
-                .tags
-                .iter()
-                .map(String::as_str)
-                .chain([TAG])
-                .collect::<BTreeSet<_>>()
-        ),
-    );
+    let tags: BTreeSet<&str> = entry.tags.iter().map(String::as_str).chain([TAG]).collect();
+    set("tags", json!(tags));
     if let Some(ordering) = &entry.ordering {
         set("ordering", ordering.clone());
     }
-    let kept = live.into_iter().flatten();
-    for (name, value) in
-        kept.filter(|(name, value)| !KNOWN.contains(&name.as_str()) && !value.is_null())
-    {
-        set(name, value.clone());
+
+    for (name, value) in live.into_iter().flatten() {
+        if !KNOWN_FIELDS.contains(&name.as_str()) && !value.is_null() {
+            set(name, value.clone());
+        }
     }
     body
 }
 
 /// The form in which entities are compared, from a body or a row of Kong. Without a schema, the configuration stays as
 /// it is.
-pub(super) fn form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
+pub(super) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
     let get = |name: &str| entity.get(name).cloned().unwrap_or(Value::Null);
     let config = match (get("config"), schema) {
         (Value::Object(config), Some(schema)) => Value::Object(canonical(schema, &config)),
         (Value::Null, Some(schema)) => Value::Object(canonical(schema, &Map::new())),
         (config, _) => config,
     };
-    let protocols = match (names(entity, "protocols"), schema) {
+    let protocols = match (string_set(entity, "protocols"), schema) {
         (None, Some(schema)) => json!(schema.protocols),
         (names, _) => json!(names),
     };
@@ -99,18 +90,19 @@ pub(super) fn form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Valu
         "enabled": entity.get("enabled").and_then(Value::as_bool).unwrap_or(true),
         "instance_name": get("instance_name"),
         "protocols": protocols,
-        "tags": names(entity, "tags").unwrap_or_default(),
+        "tags": string_set(entity, "tags").unwrap_or_default(),
         "ordering": without_nulls(get("ordering")),
         "config": config,
     })
 }
 
-/// A new entity of which the user said nothing, to show what is special about one that is created or deleted.
-pub(super) fn blank(schema: Option<&Schema>) -> Value {
-    form(&Map::from_iter([("tags".to_owned(), json!([TAG]))]), schema)
+/// The comparable form of an entity that has only defaults. A creation or deletion is shown as
+/// the difference from it.
+pub(super) fn default_form(schema: Option<&Schema>) -> Value {
+    comparable_form(&Map::from_iter([("tags".to_owned(), json!([TAG]))]), schema)
 }
 
-fn names<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSet<&'a str>> {
+fn string_set<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSet<&'a str>> {
     Some(
         entity
             .get(field)?

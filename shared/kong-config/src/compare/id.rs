@@ -1,21 +1,25 @@
-//! Ids of new entities.
+//! Derives the ids of new entities with Kong's own formula: UUIDs of version 5, from their names.
 
 use uuid::Uuid;
 
 use crate::entry::Scope;
 
 /// The namespace from which Kong derives ids when a declarative configuration has none.
-const ENTITIES: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
+const KONG_NAMESPACE: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 
 /// The id that a Kong without a database gives to a service, route or consumer with this name. `kind` is in the plural.
-pub fn named(kind: &str, name: &str) -> String {
-    Uuid::new_v5(&Uuid::new_v5(&ENTITIES, kind.as_bytes()), name.as_bytes()).to_string()
+pub fn named_id(kind: &str, name: &str) -> String {
+    Uuid::new_v5(
+        &Uuid::new_v5(&KONG_NAMESPACE, kind.as_bytes()),
+        name.as_bytes(),
+    )
+    .to_string()
 }
 
 /// The id that a Kong without a database gives to a plugin with this scope (ids of the objects). So an entity has the
 /// same id in every Kong, with and without a database. `is_taken`: ids that other entities have.
-pub fn derived(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {
-    let plugins = Uuid::new_v5(&ENTITIES, b"plugins");
+pub fn derived_id(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {
+    let namespace = Uuid::new_v5(&KONG_NAMESPACE, b"plugins");
     let id = |part: &Option<String>| part.clone().unwrap_or_default();
     let mut key = format!(
         "plugins:*:{plugin}:{}:{}:{}",
@@ -27,10 +31,10 @@ pub fn derived(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> 
     if let Some(group) = &scope.consumer_group {
         key = format!("{key}:{group}");
     }
-    let mut id = Uuid::new_v5(&plugins, key.as_bytes());
+    let mut id = Uuid::new_v5(&namespace, key.as_bytes());
     // An entity keeps its id when a person moves it to another scope. Then its old scope needs another id.
     while is_taken(&id.to_string()) {
-        id = Uuid::new_v5(&plugins, id.as_bytes());
+        id = Uuid::new_v5(&namespace, id.as_bytes());
     }
     id.to_string()
 }
@@ -42,7 +46,7 @@ mod tests {
     #[test]
     fn ids_are_those_that_kong_derives() {
         // Recorded from Kong 3.9.1 without a database.
-        let id = |plugin, scope: &Scope| derived(plugin, scope, |_| false);
+        let id = |plugin, scope: &Scope| derived_id(plugin, scope, |_| false);
         assert_eq!(
             id("golden", &Scope::default()),
             "e136bfa9-c840-5046-ad80-229bc7035e19"
@@ -66,12 +70,12 @@ mod tests {
 
     #[test]
     fn a_taken_id_is_not_used_again() {
-        let first = derived("golden", &Scope::default(), |_| false);
-        let second = derived("golden", &Scope::default(), |id| id == first);
+        let first = derived_id("golden", &Scope::default(), |_| false);
+        let second = derived_id("golden", &Scope::default(), |id| id == first);
         assert_ne!(first, second);
         assert_eq!(
             second,
-            derived("golden", &Scope::default(), |id| id == first)
+            derived_id("golden", &Scope::default(), |id| id == first)
         );
     }
 }

@@ -29,7 +29,7 @@ impl Row {
         Some(Self {
             id: text("id")?,
             plugin: text("name")?,
-            scope: scope(&fields),
+            scope: live_scope(&fields),
             instance_name: text("instance_name"),
             fields: fields.into(),
         })
@@ -65,7 +65,7 @@ impl<'a> Entities<'a> {
 
 /// The ids of the objects that a plugin entity is limited to. Kong writes a reference as `{"id": "…"}`, a declarative
 /// configuration also as text.
-pub fn scope(row: &Map<String, Value>) -> Scope {
+pub fn live_scope(row: &Map<String, Value>) -> Scope {
     Scope::from_fn(|part| {
         let reference = row.get(part.as_str())?;
         reference

@@ -1,4 +1,11 @@
-//! Matches wanted entries with live entities.
+//! Pairs the entries that the user wants with the live entities in Kong.
+//!
+//! Kong allows each id, each instance name, and each plugin and scope only once. Three steps keep
+//! to that; each drops the entries that conflict, and reports them as problems:
+//!
+//! 1. [`resolve_entries`] validates the entries, and rejects duplicates among them.
+//! 2. [`match_entities`] finds each entry's live entity and id, and the entities to delete.
+//! 3. [`check_instance_names`] rejects instance names that are taken.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,12 +22,12 @@ use crate::scope::Index;
 pub(super) struct ResolvedEntries<'a> {
     all: Vec<ResolvedEntry<'a>>,
     /// Plugins with an entry whose scope is not certain. Their entities are not deleted: one of them could be meant.
-    uncertain: HashSet<&'a str>,
+    unresolved_plugins: HashSet<&'a str>,
 }
 
 /// An entry with the entity that it will have.
 pub(super) struct Match<'a> {
-    pub claim: ResolvedEntry<'a>,
+    pub wanted: ResolvedEntry<'a>,
     /// The live entity of the same scope.
     pub live: Option<&'a Row>,
     pub id: String,
@@ -29,7 +36,7 @@ pub(super) struct Match<'a> {
 pub(super) struct Matches<'a> {
     pub all: Vec<Match<'a>>,
     /// Ids of the live entities to delete.
-    pub gone: HashSet<&'a str>,
+    pub to_delete: HashSet<&'a str>,
 }
 
 impl Match<'_> {
@@ -39,47 +46,53 @@ impl Match<'_> {
     }
 }
 
-pub(super) fn claims<'a>(
+pub(super) fn resolve_entries<'a>(
     input: &Input<'a>,
     objects: &Index,
     problems: &mut Vec<EntryProblem>,
 ) -> ResolvedEntries<'a> {
-    let mut wanted = input.wanted.clone();
-    wanted.sort_by_key(|(index, _)| *index);
-    let mut claims = ResolvedEntries {
+    let mut numbered_entries = input.wanted.clone();
+    numbered_entries.sort_by_key(|(index, _)| *index);
+    let mut entries = ResolvedEntries {
         all: Vec::new(),
-        uncertain: HashSet::new(),
+        unresolved_plugins: HashSet::new(),
     };
-    let mut scopes: HashMap<(&str, Scope), usize> = HashMap::new();
-    let mut ids: HashMap<String, usize> = HashMap::new();
+    let mut first_by_scope: HashMap<(&str, Scope), usize> = HashMap::new();
+    let mut first_by_id: HashMap<String, usize> = HashMap::new();
 
-    for (index, entry) in wanted {
-        let claim = match resolve(input, objects, index, entry) {
-            Ok(claim) => claim,
-            Err(found) => {
-                claims.uncertain.insert(&entry.name);
-                problems.extend(found);
+    for (index, entry) in numbered_entries {
+        let wanted = match resolve(input, objects, index, entry) {
+            Ok(wanted) => wanted,
+            Err(entry_problems) => {
+                entries.unresolved_plugins.insert(&entry.name);
+                problems.extend(entry_problems);
                 continue;
             }
         };
 
-        let first = *scopes
-            .entry((&entry.name, claim.scope.clone()))
+        let first = *first_by_scope
+            .entry((&entry.name, wanted.scope.clone()))
             .or_insert(index);
         if first != index {
             let message = format!(
                 "another entry configures `{}` for the same scope",
                 entry.name
             );
-            problems.push(twice(Code::CONFIG_SCOPE_TWICE, index, first, "", message));
+            problems.push(duplicate_problem(
+                Code::CONFIG_SCOPE_TWICE,
+                index,
+                first,
+                "",
+                message,
+            ));
             continue;
         }
 
-        if let Some(id) = &claim.id {
-            let first = *ids.entry(id.clone()).or_insert(index);
+        if let Some(id) = &wanted.id {
+            let first = *first_by_id.entry(id.clone()).or_insert(index);
             if first != index {
-                claims.uncertain.insert(&entry.name);
-                problems.push(twice(
+                entries.unresolved_plugins.insert(&entry.name);
+                problems.push(duplicate_problem(
                     Code::CONFIG_ID_TAKEN,
                     index,
                     first,
@@ -90,135 +103,170 @@ pub(super) fn claims<'a>(
             }
         }
 
-        claims.all.push(claim);
+        entries.all.push(wanted);
     }
-    claims
+    entries
 }
 
 /// Gives each entry its id, and finds the live entities to delete.
-pub(super) fn assign<'a>(
+pub(super) fn match_entities<'a>(
     input: &Input<'a>,
     live: &Entities<'a>,
-    claims: ResolvedEntries<'a>,
+    entries: ResolvedEntries<'a>,
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
-    let is_owned = |live: &Row| input.owned.contains(live.id.as_str());
-    let asked: HashSet<String> = claims
+    let requested_ids: HashSet<String> = entries
         .all
         .iter()
-        .filter_map(|claim| claim.id.clone())
+        .filter_map(|wanted| wanted.id.clone())
         .collect();
     let mut matches = Matches {
         all: Vec::new(),
-        gone: HashSet::new(),
+        to_delete: HashSet::new(),
     };
-    let mut described: HashSet<&str> = HashSet::new();
+    // The live entities that have the plugin and scope of an entry.
+    let mut described_ids: HashSet<&str> = HashSet::new();
 
-    for claim in claims.all {
-        let found = live.by_scope(&claim.entry.name, &claim.scope);
-        described.extend(found.map(|found| found.id.as_str()));
-        let mut problem = |code, field, message| {
-            problems.push(EntryProblem::new(code, claim.index, field, message))
-        };
-        if let Some(found) = found.filter(|found| !is_owned(found) && !input.adopt) {
-            let message = format!(
-                "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
-                claim.entry.name, found.id
-            );
-            problem(Code::CONFIG_NOT_OURS, "", message);
-            continue;
+    for wanted in entries.all {
+        let same_scope = live.by_scope(&wanted.entry.name, &wanted.scope);
+        if let Some(entity) = same_scope {
+            described_ids.insert(&entity.id);
+            if !input.owned.contains(&entity.id) && !input.adopt {
+                problems.push(scope_not_owned(&wanted, entity));
+                continue;
+            }
         }
 
-        let id = match (&claim.id, found) {
-            (Some(id), _) => id.clone(),
-            (None, Some(found)) if !asked.contains(&found.id) => found.id.clone(),
-            (None, _) => derived_id(&claim.entry.name, &claim.scope, |id| {
-                live.by_id(id).is_some() || asked.contains(id)
-            }),
-        };
+        let id = choose_id(&wanted, same_scope, live, &requested_ids);
 
-        // The present holder of the id has another scope: it goes, and gets a new id if an entry describes it.
-        let holder = live
-            .by_id(&id)
-            .filter(|holder| found.is_none_or(|found| found.id != holder.id));
-        if let Some(holder) = holder.filter(|holder| !is_owned(holder)) {
-            let message = format!(
-                "a configuration of `{}` that kctl does not manage has this id",
-                holder.plugin
-            );
-            problem(Code::CONFIG_ID_TAKEN, "id", message);
-            continue;
+        // An entity of another scope may have this id. It is deleted, and re-created with a new id
+        // if an entry describes it.
+        if let Some(holder) = live.by_id(&id)
+            && same_scope.is_none_or(|entity| entity.id != holder.id)
+        {
+            if !input.owned.contains(&holder.id) {
+                problems.push(id_not_owned(&wanted, holder));
+                continue;
+            }
+            matches.to_delete.insert(&holder.id);
         }
 
-        matches.gone.extend(holder.map(|holder| holder.id.as_str()));
-        matches.gone.extend(
-            found
-                .map(|found| found.id.as_str())
-                .filter(|found| **found != id),
-        );
+        // An entity changes its id by being deleted and re-created.
+        if let Some(entity) = same_scope
+            && entity.id != id
+        {
+            matches.to_delete.insert(&entity.id);
+        }
         matches.all.push(Match {
-            claim,
-            live: found,
+            wanted,
+            live: same_scope,
             id,
         });
     }
 
-    // Keep the configurations of a plugin with an unresolved entry: that entry may describe one of them.
     if input.delete {
-        let unwanted = live.all.iter().filter(|live| {
-            is_owned(live)
-                && !described.contains(live.id.as_str())
-                && !claims.uncertain.contains(live.plugin.as_str())
+        let unwanted = live.all.iter().filter(|entity| {
+            input.owned.contains(&entity.id)
+                && !described_ids.contains(entity.id.as_str())
+                && !entries.unresolved_plugins.contains(entity.plugin.as_str())
         });
-        matches.gone.extend(unwanted.map(|live| live.id.as_str()));
+        matches
+            .to_delete
+            .extend(unwanted.map(|entity| entity.id.as_str()));
     }
     matches
 }
 
+/// Prefers the id that the entry requests, then that of its live entity, then a derived one.
+fn choose_id(
+    wanted: &ResolvedEntry,
+    same_scope: Option<&Row>,
+    live: &Entities,
+    requested_ids: &HashSet<String>,
+) -> String {
+    match (&wanted.id, same_scope) {
+        (Some(id), _) => id.clone(),
+        (None, Some(entity)) if !requested_ids.contains(&entity.id) => entity.id.clone(),
+        (None, _) => derived_id(&wanted.entry.name, &wanted.scope, |id| {
+            live.by_id(id).is_some() || requested_ids.contains(id)
+        }),
+    }
+}
+
+fn scope_not_owned(wanted: &ResolvedEntry, entity: &Row) -> EntryProblem {
+    let message = format!(
+        "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
+        wanted.entry.name, entity.id
+    );
+    EntryProblem::new(Code::CONFIG_NOT_OURS, wanted.index, "", message)
+}
+
+fn id_not_owned(wanted: &ResolvedEntry, holder: &Row) -> EntryProblem {
+    let message = format!(
+        "a configuration of `{}` that kctl does not manage has this id",
+        holder.plugin
+    );
+    EntryProblem::new(Code::CONFIG_ID_TAKEN, wanted.index, "id", message)
+}
+
 /// Rejects entries whose instance name another entity keeps or another entry wants. Kong allows each name once.
-pub(super) fn check_names<'a>(
+pub(super) fn check_instance_names<'a>(
     live: &Entities<'a>,
     mut matches: Matches<'a>,
     problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
-    let described: HashSet<&str> = matches
+    let described_ids: HashSet<&str> = matches
         .all
         .iter()
-        .filter_map(|found| Some(found.live?.id.as_str()))
+        .filter_map(|pair| Some(pair.live?.id.as_str()))
         .collect();
-    let stays = |live: &&Row| {
-        !matches.gone.contains(live.id.as_str()) && !described.contains(live.id.as_str())
-    };
-    let kept: HashMap<&str, &str> = live
+    // Entities that are neither deleted nor rewritten keep their instance names.
+    let holder_by_name: HashMap<&str, &str> = live
         .all
         .iter()
-        .filter(stays)
+        .filter(|live| {
+            !matches.to_delete.contains(live.id.as_str())
+                && !described_ids.contains(live.id.as_str())
+        })
         .filter_map(|live| Some((live.instance_name.as_deref()?, live.id.as_str())))
         .collect();
-    let mut wanted: HashMap<&str, usize> = HashMap::new();
-    matches.all.retain(|found| {
-        let index = found.claim.index;
-        let Some(name) = &found.claim.entry.instance_name else {
+
+    let mut first_by_name: HashMap<&str, usize> = HashMap::new();
+    matches.all.retain(|pair| {
+        let index = pair.wanted.index;
+        let Some(name) = &pair.wanted.entry.instance_name else {
             return true;
         };
         let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
-        if let Some(id) = kept.get(name.as_str()) {
+        if let Some(id) = holder_by_name.get(name.as_str()) {
             let message =
                 format!("another configuration in Kong has the instance name `{name}` ({id})");
             problems.push(EntryProblem::new(code, index, "instance_name", message));
             return false;
         }
-        let first = *wanted.entry(name).or_insert(index);
+        let first = *first_by_name.entry(name).or_insert(index);
         if first != index {
             let message = format!("another entry has the instance name `{name}`");
-            problems.push(twice(code, index, first, "instance_name", message));
+            problems.push(duplicate_problem(
+                code,
+                index,
+                first,
+                "instance_name",
+                message,
+            ));
         }
         first == index
     });
     matches
 }
 
-fn twice(code: Code, entry: usize, other: usize, field: &str, message: String) -> EntryProblem {
+fn duplicate_problem(
+    code: Code,
+    entry: usize,
+    other: usize,
+    field: &str,
+    message: String,
+) -> EntryProblem {
     EntryProblem {
         other: Some(other),
         ..EntryProblem::new(code, entry, field, message)

@@ -1,4 +1,5 @@
-//! Checks one wanted entry and finds the objects that it is limited to.
+//! The first step of a comparison: validates one wanted entry, and resolves the names of its
+//! service, route, consumer and consumer group to ids. It reports all problems of the entry at once.
 
 use kctl_shared::codes::Code;
 use uuid::Uuid;
@@ -45,10 +46,11 @@ pub(super) fn resolve<'a>(
         entry: index,
         problems: Vec::new(),
     };
-    let scope = scope(entry, objects, &mut report);
-    let id = id(entry, &mut report);
-    instance_name(entry, &mut report);
-    tags(entry, &mut report);
+    let scope = resolve_scope(entry, objects, &mut report);
+    let id = parse_id(entry, &mut report);
+    check_instance_name(entry, &mut report);
+    check_tags(entry, &mut report);
+
     let Some(schema) = input.schemas.get(&entry.name) else {
         let message = format!(
             "Kong has no plugin `{}`: it is not enabled on the node",
@@ -69,12 +71,14 @@ pub(super) fn resolve<'a>(
         );
         report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
     }
+    // This check needs a scope that was resolved completely.
     if report.problems.is_empty() {
-        protocols(entry, &scope, objects, &mut report);
+        check_protocols(entry, &scope, objects, &mut report);
     }
     for finding in check(schema, &entry.config.unpack()) {
         report.add(finding.code, &finding.path, finding.message);
     }
+
     if report.problems.is_empty() {
         Ok(ResolvedEntry {
             index,
@@ -88,7 +92,7 @@ pub(super) fn resolve<'a>(
     }
 }
 
-fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope {
+fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope {
     let mut scope = Scope::default();
     for (part, text) in entry.scope.parts() {
         match objects.find(part, text) {
@@ -110,9 +114,10 @@ fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope
     scope
 }
 
-fn id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
+fn parse_id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
     let text = entry.id.as_ref()?;
     match Uuid::try_parse(text) {
+        // `try_parse` also accepts other notations, which differ in length.
         Ok(id) if text.len() == id.hyphenated().to_string().len() => {
             Some(id.hyphenated().to_string())
         }
@@ -127,12 +132,12 @@ fn id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
     }
 }
 
-fn instance_name(entry: &Entry, report: &mut ProblemCollector) {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-_~".contains(c) || !c.is_ascii();
+fn check_instance_name(entry: &Entry, report: &mut ProblemCollector) {
+    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || ".-_~".contains(c) || !c.is_ascii();
     let Some(name) = &entry.instance_name else {
         return;
     };
-    if name.is_empty() || !name.chars().all(is_valid) {
+    if name.is_empty() || !name.chars().all(is_valid_char) {
         let message = format!(
             "the instance name `{name}` may only have letters, digits and the characters . - _ ~"
         );
@@ -140,13 +145,14 @@ fn instance_name(entry: &Entry, report: &mut ProblemCollector) {
     }
 }
 
-fn tags(entry: &Entry, report: &mut ProblemCollector) {
+fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
     // Printable characters except `,` and `/`, which separate tags in Kong's queries.
-    let is_valid = |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
+    let is_valid_char =
+        |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
     for tag in entry
         .tags
         .iter()
-        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid))
+        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid_char))
     {
         let message =
             format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
@@ -156,25 +162,27 @@ fn tags(entry: &Entry, report: &mut ProblemCollector) {
 
 /// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Its validation endpoint does
 /// not check this, and a write only if the entity names protocols.
-fn protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
-    let Some(own) = &entry.protocols else { return };
-    let Some(reachable) = objects
+fn check_protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
+    let Some(plugin_protocols) = &entry.protocols else {
+        return;
+    };
+    let Some(route_protocols) = objects
         .protocols(scope)
-        .filter(|reachable| !reachable.is_empty())
+        .filter(|route_protocols| !route_protocols.is_empty())
     else {
         return;
     };
-    if own
+    if plugin_protocols
         .iter()
-        .all(|protocol| !reachable.contains(protocol.as_str()))
+        .all(|protocol| !route_protocols.contains(protocol.as_str()))
     {
         let part = if scope.route.is_some() {
             "the route has"
         } else {
             "the routes of the service have"
         };
-        let reachable = reachable.into_iter().collect::<Vec<_>>().join(", ");
-        let message = format!("none of the protocols fits: {part} only {reachable}");
+        let route_protocols = route_protocols.into_iter().collect::<Vec<_>>().join(", ");
+        let message = format!("none of the protocols fits: {part} only {route_protocols}");
         report.add(Code::CONFIG_PROTOCOLS_MISMATCH, "protocols", message);
     }
 }

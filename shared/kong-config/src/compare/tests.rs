@@ -1,11 +1,13 @@
+//! Compares entries with the fake Kong, whose services, routes and consumers are `a`, `b` and `c`.
+
 use kctl_shared::codes::Code;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::fake::{Kong, objects};
 
-/// A Kong, what its owner knows, and the settings of a comparison.
-struct Test {
+/// A Kong, the ids that kctl manages in it, and the settings of a comparison.
+struct Fixture {
     kong: Kong,
     owned: BTreeSet<String>,
     adopt: bool,
@@ -20,10 +22,10 @@ fn id(number: u8) -> String {
     format!("00000000-0000-4000-8000-00000000000{number}")
 }
 
-impl Test {
+impl Fixture {
     /// A Kong with these entities; `kctl` manages them all.
     fn new<const N: usize>(plugins: [(u8, Value); N]) -> Self {
-        let mut test = Self {
+        let mut fixture = Self {
             kong: Kong::new(),
             owned: BTreeSet::new(),
             adopt: false,
@@ -31,10 +33,10 @@ impl Test {
         };
         for (number, mut body) in plugins {
             body["tags"] = json!([TAG]);
-            test.kong.put(&id(number), &body).unwrap();
-            test.owned.insert(id(number));
+            fixture.kong.put(&id(number), &body).unwrap();
+            fixture.owned.insert(id(number));
         }
-        test
+        fixture
     }
 
     fn compare<const N: usize>(&self, wanted: [Value; N]) -> Comparison {
@@ -82,17 +84,19 @@ fn actions(comparison: &Comparison) -> Vec<(Action, &str)> {
 fn a_change_names_the_fields_and_has_the_whole_body() {
     let config = json!({"minute": 5, "redis": {"password": "old"}});
     let live = json!({"name": "rate-limiting", "service": {"id": "a-id"}, "config": config});
-    let test = Test::new([(1, live)]);
+    let fixture = Fixture::new([(1, live)]);
     let wanted = json!({"name": "rate-limiting", "scope": {"service": "a"}, "tags": ["x"],
         "config": {"minute": 6, "redis_password": "new"}});
-    let comparison = test.compare([wanted]);
+
+    let comparison = fixture.compare([wanted]);
+
     let change = &comparison.changes[0];
-    assert_eq!(
-        (change.action, change.entry, change.id.as_str()),
-        (Action::Update, Some(0), id(1).as_str())
-    );
+    assert_eq!(change.action, Action::Update);
+    assert_eq!(change.entry, Some(0));
+    assert_eq!(change.id, id(1));
     assert_eq!(change.scope.service.as_deref(), Some("a-id"));
     assert_eq!(change.names.service.as_deref(), Some("a"));
+
     let field = |path: &str, old: Value, new: Value, secret| FieldChange {
         path: path.into(),
         old,
@@ -109,33 +113,34 @@ fn a_change_names_the_fields_and_has_the_whole_body() {
         fields[2].masked(),
         field("config.redis.password", json!("****"), json!("****"), true)
     );
+
     let body = json!({"id": id(1), "name": "rate-limiting", "service": {"id": "a-id"}, "enabled": true,
         "config": {"minute": 6, "redis": {"password": "new"}}, "tags": ["kctl", "x"]});
     assert_eq!(json!(change.body), body);
 }
 
 #[test]
-fn owned_entities_that_nobody_describes_are_deleted_only_on_request() {
-    let mut test = Test::new([
+fn owned_entities_without_an_entry_are_deleted_only_on_request() {
+    let mut fixture = Fixture::new([
         (1, json!({"name": "oauth2"})),
         (2, json!({"name": "shapes"})),
     ]);
-    test.owned.remove(&id(2));
+    fixture.owned.remove(&id(2));
     assert_eq!(
-        actions(&test.compare([])),
+        actions(&fixture.compare([])),
         [(Action::Delete, id(1).as_str())]
     );
-    test.delete = false;
-    assert_eq!(actions(&test.compare([])), []);
+    fixture.delete = false;
+    assert_eq!(actions(&fixture.compare([])), []);
 }
 
 #[test]
-fn nothing_of_a_plugin_is_deleted_while_one_of_its_entries_is_unclear() {
-    let test = Test::new([
+fn an_unresolved_entry_prevents_deletions_of_its_plugin() {
+    let fixture = Fixture::new([
         (1, json!({"name": "oauth2"})),
         (2, json!({"name": "shapes"})),
     ]);
-    let comparison = test.compare([json!({"name": "oauth2", "scope": {"service": "renamed"}})]);
+    let comparison = fixture.compare([json!({"name": "oauth2", "scope": {"service": "renamed"}})]);
     assert_eq!(actions(&comparison), [(Action::Delete, id(2).as_str())]);
     assert_eq!(
         comparison.problems[0].message,
@@ -145,11 +150,11 @@ fn nothing_of_a_plugin_is_deleted_while_one_of_its_entries_is_unclear() {
 
 #[test]
 fn another_id_for_a_scope_is_a_deletion_and_a_creation() {
-    let test = Test::new([(
+    let fixture = Fixture::new([(
         1,
         json!({"name": "oauth2", "config": {"provision_key": "p"}}),
     )]);
-    let comparison = test.compare([json!({"name": "oauth2", "id": id(2)})]);
+    let comparison = fixture.compare([json!({"name": "oauth2", "id": id(2)})]);
     assert_eq!(
         actions(&comparison),
         [
@@ -165,9 +170,9 @@ fn another_id_for_a_scope_is_a_deletion_and_a_creation() {
 
 #[test]
 fn an_id_moves_to_another_scope() {
-    let test = Test::new([(1, json!({"name": "oauth2"}))]);
+    let fixture = Fixture::new([(1, json!({"name": "oauth2"}))]);
     let moved = json!({"name": "oauth2", "id": id(1), "scope": {"route": "a"}});
-    let comparison = test.compare([moved, json!({"name": "oauth2"})]);
+    let comparison = fixture.compare([moved, json!({"name": "oauth2"})]);
     let new = derived_id("oauth2", &Scope::default(), |_| false);
     assert_eq!(
         comparison.ids,
@@ -188,46 +193,56 @@ fn an_id_moves_to_another_scope() {
 
 #[test]
 fn entities_of_others_are_left_alone_unless_adopted() {
-    let mut test = Test::new([(1, json!({"name": "oauth2"}))]);
-    test.owned.clear();
-    test.kong.put(&id(1), &json!({"name": "oauth2"})).unwrap();
+    let mut fixture = Fixture::new([(1, json!({"name": "oauth2"}))]);
+    fixture.owned.clear();
+    fixture
+        .kong
+        .put(&id(1), &json!({"name": "oauth2"}))
+        .unwrap();
     assert_eq!(
-        test.problems([json!({"name": "oauth2"})]),
+        fixture.problems([json!({"name": "oauth2"})]),
         [(Code::CONFIG_NOT_OURS, 0, String::new())]
     );
-    test.adopt = true;
-    let comparison = test.compare([json!({"name": "oauth2"})]);
+
+    fixture.adopt = true;
+    let comparison = fixture.compare([json!({"name": "oauth2"})]);
     assert_eq!(actions(&comparison), [(Action::Update, id(1).as_str())]);
     assert_eq!(comparison.changes[0].fields[0].path, "tags");
 }
 
 #[test]
 fn instance_names_are_unique() {
-    let mut test = Test::new([(1, json!({"name": "oauth2", "instance_name": "n"}))]);
+    let mut fixture = Fixture::new([(1, json!({"name": "oauth2", "instance_name": "n"}))]);
     let wanted = json!({"name": "shapes", "instance_name": "n"});
-    assert_eq!(test.problems([wanted.clone()]), []);
-    test.delete = false;
+
+    // The name is free if its holder is deleted.
+    assert_eq!(fixture.problems([wanted.clone()]), []);
+
+    // It is taken if its holder stays.
+    fixture.delete = false;
     let taken = (
         Code::CONFIG_INSTANCE_NAME_TAKEN,
         0,
         "instance_name".to_owned(),
     );
-    assert_eq!(test.problems([wanted.clone()]), [taken]);
+    assert_eq!(fixture.problems([wanted.clone()]), [taken]);
+
+    // Of two entries with one name, the second is reported.
     let taken = (
         Code::CONFIG_INSTANCE_NAME_TAKEN,
         1,
         "instance_name".to_owned(),
     );
     assert_eq!(
-        test.problems([json!({"name": "oauth2", "instance_name": "n"}), wanted]),
+        fixture.problems([json!({"name": "oauth2", "instance_name": "n"}), wanted]),
         [taken]
     );
 }
 
 #[test]
-fn what_kong_would_reject_is_a_problem() {
-    let mut test = Test::new([(1, json!({"name": "shapes", "service": {"id": "b-id"}}))]);
-    test.owned.clear();
+fn an_invalid_entry_is_reported_with_its_code_and_field() {
+    let mut fixture = Fixture::new([(1, json!({"name": "shapes", "service": {"id": "b-id"}}))]);
+    fixture.owned.clear();
     let config = json!({"minuet": 1});
     let cases = [
         (
@@ -288,31 +303,33 @@ fn what_kong_would_reject_is_a_problem() {
     ];
     for (wanted, code, field) in cases {
         assert_eq!(
-            test.problems([wanted.clone()]),
+            fixture.problems([wanted.clone()]),
             [(code, 0, field.to_owned())],
             "{wanted}"
         );
     }
+
+    // Of two entries with the same scope or id, the second is reported.
     let global = json!({"name": "shapes"});
     assert_eq!(
-        test.problems([global.clone(), global]),
+        fixture.problems([global.clone(), global]),
         [(Code::CONFIG_SCOPE_TWICE, 1, String::new())]
     );
     let other = json!({"name": "oauth2", "id": id(5)});
     assert_eq!(
-        test.problems([json!({"name": "shapes", "id": id(5)}), other]),
+        fixture.problems([json!({"name": "shapes", "id": id(5)}), other]),
         [(Code::CONFIG_ID_TAKEN, 1, "id".to_owned())]
     );
 }
 
 #[test]
 fn fields_that_an_entry_cannot_describe_are_kept() {
-    let test = Test::new([(1, json!({"name": "shapes"}))]);
-    let mut rows = test.kong.rows();
+    let fixture = Fixture::new([(1, json!({"name": "shapes"}))]);
+    let mut rows = fixture.kong.rows();
     rows[0]["condition"] = json!("http.headers.x == \"1\"");
     let schemas = BTreeMap::from([(
         "shapes".to_owned(),
-        Schema::parse(&test.kong.schemas["shapes"]).unwrap(),
+        Schema::parse(&fixture.kong.schemas["shapes"]).unwrap(),
     )]);
     let wanted = entry(json!({"name": "shapes", "enabled": false}));
     let comparison = compare(&Input {
@@ -324,7 +341,7 @@ fn fields_that_an_entry_cannot_describe_are_kept() {
             .collect::<Vec<_>>(),
         schemas: &schemas,
         objects: &objects(),
-        owned: &test.owned,
+        owned: &fixture.owned,
         adopt: false,
         delete: false,
     });

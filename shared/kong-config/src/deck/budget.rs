@@ -1,6 +1,7 @@
-//! Bounds the memory that files can take, whatever they repeat.
+//! Limits the memory that reading files can take. Without a limit, a few lines of YAML anchors
+//! could expand to billions of values.
 
-use super::problem::{FatalError, stop};
+use super::problem::{FatalError, fail};
 
 /// Keys and values of all files together: about half a gigabyte in memory. Gateways with 100,000 routes have fewer.
 const MAX_VALUES: usize = 5_000_000;
@@ -12,9 +13,42 @@ const MAX_COPIES: usize = 1_000_000;
 /// Text of this length takes as much memory as a value.
 const BYTES_PER_VALUE: usize = 64;
 
-/// As how many values a copy of so many bytes of text counts.
+/// Converts bytes of copied text to the number of values that they count as.
 pub(crate) fn weight(bytes: usize) -> usize {
     bytes / BYTES_PER_VALUE
+}
+
+/// What a copy of a value costs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Size {
+    /// The number of values in it; long text counts as several.
+    pub values: usize,
+    /// How deeply they are nested.
+    pub depth: usize,
+}
+
+impl Size {
+    /// A value without text and children.
+    pub const EMPTY: Self = Self {
+        values: 1,
+        depth: 1,
+    };
+
+    pub fn of_text(text: &str) -> Self {
+        Self {
+            values: 1 + weight(text.len()),
+            depth: 1,
+        }
+    }
+
+    /// Adds an entry of a map, or an element of a list, whose key is empty.
+    #[must_use]
+    pub fn with_child(self, key: &str, child: Self) -> Self {
+        Self {
+            values: self.values + weight(key.len()) + child.values,
+            depth: self.depth.max(child.depth + 1),
+        }
+    }
 }
 
 /// How many values may still be read and copied.
@@ -32,9 +66,9 @@ impl Budget {
         }
     }
 
-    pub fn read_one(&mut self) -> Result<(), FatalError> {
+    pub fn charge_value(&mut self) -> Result<(), FatalError> {
         if self.values == 0 {
-            return stop(
+            return fail(
                 "the files have more than 5 million values",
                 "read only the files with plugins",
             );
@@ -43,11 +77,11 @@ impl Budget {
         Ok(())
     }
 
-    pub fn copy(&mut self, values: usize) -> Result<(), FatalError> {
+    pub fn charge_copies(&mut self, values: usize) -> Result<(), FatalError> {
         if values > self.copies {
             self.copies = 0;
             let message = "anchors and shared configurations make more than a million copies of values, or 64 MB of text";
-            return stop(message, "share smaller parts, or split the files");
+            return fail(message, "share smaller parts, or split the files");
         }
         self.copies -= values;
         Ok(())

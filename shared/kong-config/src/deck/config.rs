@@ -1,4 +1,6 @@
-//! The `config` of a plugin: shared configurations, and values as Kong's Admin API takes them.
+//! Turns the `config` of a plugin from YAML nodes into the JSON that Kong's Admin API takes.
+//!
+//! A plugin may name a *shared* configuration from `_plugin_configs`, which is merged in first.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +9,27 @@ use serde_json::{Map, Value};
 use super::lines::LineTree;
 use super::node::{Key, Kind, Node};
 use super::problem::{DeckProblems, FIELD_INVALID};
-use super::scalar::{Meaning, meaning};
+use super::scalar::{Meaning, interpret_scalar};
 
 /// Adds the values of a shared configuration that the plugin's own one lacks, at every depth. Lists are not joined.
 pub(super) fn add_shared(own: &mut Vec<(Key, Node)>, shared: &[(Key, Node)]) {
-    let known: BTreeMap<String, usize> = own
+    let index_by_key: BTreeMap<String, usize> = own
         .iter()
         .enumerate()
         .map(|(index, (key, _))| (key.text.clone(), index))
         .collect();
     for (key, value) in shared {
-        match (
-            known.get(&key.text).map(|index| &mut own[*index].1.kind),
-            &value.kind,
-        ) {
-            (Some(Kind::Map(own)), Kind::Map(shared)) => add_shared(own, shared),
-            (Some(own), Kind::Map(_)) if *own == Kind::List(Vec::new()) => {
-                own.clone_from(&value.kind)
-            }
-            (Some(_), _) => {}
-            (None, _) => own.push((key.clone(), value.clone())),
+        let Some(&index) = index_by_key.get(&key.text) else {
+            own.push((key.clone(), value.clone()));
+            continue;
+        };
+        let (_, own_value) = &mut own[index];
+        match (&mut own_value.kind, &value.kind) {
+            (Kind::Map(own), Kind::Map(shared)) => add_shared(own, shared),
+            // An empty list can stand for an empty map.
+            (own, Kind::Map(_)) if *own == Kind::List(Vec::new()) => own.clone_from(&value.kind),
+            // Otherwise the plugin's own value wins.
+            _ => {}
         }
     }
 }
@@ -40,11 +43,11 @@ pub(super) struct Converter<'a, 'b> {
 }
 
 impl Converter<'_, '_> {
-    /// The recursion ends with the depth of the file.
-    pub fn value(&mut self, node: &Node) -> (Value, Vec<LineTree>) {
+    /// Returns the value and the lines of its children. The parser's depth limit bounds the recursion.
+    pub fn convert_value(&mut self, node: &Node) -> (Value, Vec<LineTree>) {
         match &node.kind {
             Kind::Text(text) => (Value::String(text.clone()), Vec::new()),
-            Kind::Plain(text) => match meaning(text) {
+            Kind::Plain(text) => match interpret_scalar(text) {
                 Meaning::Plain(value) => (value, Vec::new()),
                 Meaning::Ambiguous(reason) => {
                     self.report(
@@ -56,57 +59,57 @@ impl Converter<'_, '_> {
                 }
             },
             Kind::List(elements) => {
-                let elements = elements.iter().enumerate().map(|(index, element)| {
-                    let (value, below) =
-                        self.inside(&format!("[{index}]"), |inside| inside.value(element));
-                    (
-                        value,
-                        LineTree {
-                            key: None,
-                            at: element.at,
-                            below,
-                        },
-                    )
-                });
-                let (values, lines) = elements.unzip();
+                let mut values = Vec::with_capacity(elements.len());
+                let mut lines = Vec::with_capacity(elements.len());
+                for (index, element) in elements.iter().enumerate() {
+                    let (value, children) =
+                        self.with_path(&format!("[{index}]"), |this| this.convert_value(element));
+                    values.push(value);
+                    lines.push(LineTree {
+                        key: None,
+                        at: element.at,
+                        children,
+                    });
+                }
                 (Value::Array(values), lines)
             }
             Kind::Map(entries) => {
-                let (map, lines) = self.map(entries);
+                let (map, lines) = self.convert_map(entries);
                 (Value::Object(map), lines)
             }
         }
     }
 
-    pub fn map(&mut self, entries: &[(Key, Node)]) -> (Map<String, Value>, Vec<LineTree>) {
-        let entries = entries.iter().map(|(key, node)| {
-            let (value, below) = self.inside(&format!(".{}", key.text), |inside| {
-                if key.plain && !means_itself(&key.text) {
-                    inside.report(
+    pub fn convert_map(&mut self, entries: &[(Key, Node)]) -> (Map<String, Value>, Vec<LineTree>) {
+        let mut map = Map::new();
+        let mut lines = Vec::with_capacity(entries.len());
+        for (key, node) in entries {
+            let (value, children) = self.with_path(&format!(".{}", key.text), |this| {
+                if key.plain && !is_safe_unquoted_key(&key.text) {
+                    this.report(
                         node,
                         "decK and Kong do not read this key as text",
                         "put the key in quotes",
                     );
                 }
-                inside.value(node)
+                this.convert_value(node)
             });
-            (
-                (key.text.clone(), value),
-                LineTree {
-                    key: Some(key.text.clone()),
-                    at: node.at,
-                    below,
-                },
-            )
-        });
-        entries.unzip()
+            map.insert(key.text.clone(), value);
+            lines.push(LineTree {
+                key: Some(key.text.clone()),
+                at: node.at,
+                children,
+            });
+        }
+        (map, lines)
     }
 
-    fn inside<T>(&mut self, step: &str, convert: impl FnOnce(&mut Self) -> T) -> T {
-        let outside = self.path.len();
+    /// Runs `convert` with `step` appended to the current path.
+    fn with_path<T>(&mut self, step: &str, convert: impl FnOnce(&mut Self) -> T) -> T {
+        let parent_len = self.path.len();
         self.path.push_str(step);
         let result = convert(self);
-        self.path.truncate(outside);
+        self.path.truncate(parent_len);
         result
     }
 
@@ -117,8 +120,8 @@ impl Converter<'_, '_> {
 }
 
 /// Whether a key without quotes is the same text for decK: `200` is, `no` and `1.10` are not.
-fn means_itself(key: &str) -> bool {
-    match meaning(key) {
+fn is_safe_unquoted_key(key: &str) -> bool {
+    match interpret_scalar(key) {
         Meaning::Plain(Value::String(_)) => true,
         Meaning::Plain(Value::Number(number)) => !number.is_f64() && number.to_string() == key,
         _ => false,

@@ -1,10 +1,11 @@
-//! The fields at the top of the files, which concern all plugins.
+//! Reads the top-level fields of decK files that begin with `_`, such as `_format_version`, `_info`
+//! and `_plugin_configs`. One [`Header`] collects them from all files.
 
 use std::collections::BTreeMap;
 
 use super::PluginRequirement;
 use super::field;
-use super::known::{self, INFO};
+use super::known::{self, INFO_FIELDS};
 use super::node::Node;
 use super::problem::{
     DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID, UNSUPPORTED,
@@ -15,39 +16,23 @@ const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 
 #[derive(Debug, Default)]
 pub(super) struct Header<'a> {
-    version: bool,
+    has_version: bool,
     pub workspace: Option<(String, FileLine)>,
     pub selection: Selection,
-    /// `_plugin_configs` with the number of their values.
+    /// The shared configurations of `_plugin_configs` by name, each with its number of values.
     pub configs: BTreeMap<&'a str, (&'a Node, usize)>,
     pub plugins: Vec<PluginRequirement>,
 }
 
 impl<'a> Header<'a> {
-    /// Reads one of the fields [`known::TOP`].
+    /// Reads one of the fields [`known::HEADER_FIELDS`].
     pub fn read(&mut self, name: &str, node: &'a Node, problems: &mut DeckProblems) {
         match name {
-            "_format_version" => {
-                self.version = true;
-                // Without quotes it is a number, but there is no doubt about what it means.
-                if !node
-                    .written()
-                    .is_some_and(|version| VERSIONS.contains(&version) || version == "3")
-                {
-                    let hint = "write _format_version: \"3.0\"";
-                    problems.add(
-                        FILE_INVALID,
-                        node.at,
-                        name,
-                        "unknown version of the format",
-                        hint,
-                    );
-                }
-            }
-            "_info" => self.info(node, problems),
-            "_workspace" => self.workspace(node, problems),
-            "_plugin_configs" => self.configs(node, problems),
-            "_kctl" => self.extension(node, problems),
+            "_format_version" => self.read_version(node, problems),
+            "_info" => self.read_info(node, problems),
+            "_workspace" => self.read_workspace(node, problems),
+            "_plugin_configs" => self.read_shared_configs(node, problems),
+            "_kctl" => self.read_extension(node, problems),
             "_konnect" if !node.is_null() => {
                 let message = "the file is for a control plane in Konnect, not for your own nodes";
                 problems.add(
@@ -63,18 +48,38 @@ impl<'a> Header<'a> {
     }
 
     /// Without any version, the files are probably something else, and reading them as "no plugins" would be dangerous.
-    pub fn check(&self, problems: &mut DeckProblems) {
-        if !self.version && problems.is_empty() {
+    pub fn require_version(&self, problems: &mut DeckProblems) {
+        if !self.has_version && problems.is_empty() {
             let at = FileLine { file: 0, line: 1 };
             let hint = "add this line at the top if it is a decK file: _format_version: \"3.0\"";
             problems.add(FILE_INVALID, at, "", "no file has a _format_version", hint);
         }
     }
 
-    fn info(&mut self, node: &Node, problems: &mut DeckProblems) {
-        for (path, name, value) in fields(node, "_info", &INFO, problems) {
+    fn read_version(&mut self, node: &Node, problems: &mut DeckProblems) {
+        self.has_version = true;
+        // Without quotes it is a number, but there is no doubt about what it means.
+        let is_known = node
+            .scalar_text()
+            .is_some_and(|version| VERSIONS.contains(&version) || version == "3");
+        if !is_known {
+            let hint = "write _format_version: \"3.0\"";
+            problems.add(
+                FILE_INVALID,
+                node.at,
+                "_format_version",
+                "unknown version of the format",
+                hint,
+            );
+        }
+    }
+
+    fn read_info(&mut self, node: &Node, problems: &mut DeckProblems) {
+        for KnownField { path, name, value } in
+            read_known_fields(node, "_info", &INFO_FIELDS, problems)
+        {
             if name == "select_tags" {
-                let tags = field::texts(value, &path, problems);
+                let tags = field::read_texts(value, &path, problems);
                 // Kong would take such a tag for two, and a prune would reach the entities of others.
                 if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
@@ -91,8 +96,8 @@ impl<'a> Header<'a> {
         }
     }
 
-    fn workspace(&mut self, node: &Node, problems: &mut DeckProblems) {
-        let Some(name) = field::text(node, "_workspace", problems) else {
+    fn read_workspace(&mut self, node: &Node, problems: &mut DeckProblems) {
+        let Some(name) = field::read_text(node, "_workspace", problems) else {
             return;
         };
         match &self.workspace {
@@ -113,11 +118,11 @@ impl<'a> Header<'a> {
         }
     }
 
-    fn configs(&mut self, node: &'a Node, problems: &mut DeckProblems) {
-        for (key, value) in field::map(node, "_plugin_configs", problems) {
+    fn read_shared_configs(&mut self, node: &'a Node, problems: &mut DeckProblems) {
+        for (key, value) in field::read_map(node, "_plugin_configs", problems) {
             let path = format!("_plugin_configs.{}", key.text);
-            field::map(value, &path, problems);
-            if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().0)) {
+            field::read_map(value, &path, problems);
+            if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().values)) {
                 let message = format!(
                     "{} has a configuration of the same name",
                     problems.place(other.at, "")
@@ -134,50 +139,71 @@ impl<'a> Header<'a> {
     }
 
     /// Reads kctl's own extension: the plugins that the configurations need.
-    fn extension(&mut self, node: &Node, problems: &mut DeckProblems) {
-        for (path, _, plugins) in fields(node, "_kctl", &["plugins"], problems) {
-            for (index, plugin) in field::list(plugins, &path, problems).iter().enumerate() {
-                let path = format!("{path}[{index}]");
-                let mut found = BTreeMap::new();
-                for (path, name, value) in
-                    fields(plugin, &path, &["name", "version", "source"], problems)
-                {
-                    found.extend(field::text(value, &path, problems).map(|text| (name, text)));
-                }
-
-                let Some(name) = found.remove("name") else {
-                    if plugin.is_map() && plugin.get("name").is_none() {
-                        problems.nameless_plugin(plugin.at, &path);
-                    }
-                    continue;
-                };
-
-                self.plugins.push(PluginRequirement {
-                    name,
-                    version: found.remove("version"),
-                    source: found.remove("source"),
-                    place: problems.place(plugin.at, &path),
-                });
+    fn read_extension(&mut self, node: &Node, problems: &mut DeckProblems) {
+        for KnownField { path, value, .. } in
+            read_known_fields(node, "_kctl", &["plugins"], problems)
+        {
+            for (index, plugin) in field::read_list(value, &path, problems).iter().enumerate() {
+                self.plugins.extend(read_requirement(
+                    plugin,
+                    &format!("{path}[{index}]"),
+                    problems,
+                ));
             }
         }
     }
 }
 
+fn read_requirement(
+    plugin: &Node,
+    path: &str,
+    problems: &mut DeckProblems,
+) -> Option<PluginRequirement> {
+    let mut texts = BTreeMap::new();
+    for KnownField { path, name, value } in
+        read_known_fields(plugin, path, &["name", "version", "source"], problems)
+    {
+        if let Some(text) = field::read_text(value, &path, problems) {
+            texts.insert(name, text);
+        }
+    }
+    if plugin.is_map() && plugin.get("name").is_none() {
+        problems.add_nameless_plugin(plugin.at, path);
+    }
+
+    Some(PluginRequirement {
+        name: texts.remove("name")?,
+        version: texts.remove("version"),
+        source: texts.remove("source"),
+        place: problems.place(plugin.at, path),
+    })
+}
+
+struct KnownField<'a> {
+    path: String,
+    name: &'a str,
+    value: &'a Node,
+}
+
 /// The known fields of a map with their paths; reports all others.
-fn fields<'a>(
+fn read_known_fields<'a>(
     node: &'a Node,
     path: &str,
     known: &[&str],
     problems: &mut DeckProblems,
-) -> Vec<(String, &'a str, &'a Node)> {
-    let mut found = Vec::new();
-    for (key, value) in field::map(node, path, problems) {
+) -> Vec<KnownField<'a>> {
+    let mut fields = Vec::new();
+    for (key, value) in field::read_map(node, path, problems) {
         let path = format!("{path}.{}", key.text);
         if known.contains(&key.text.as_str()) {
-            found.push((path, key.text.as_str(), value));
+            fields.push(KnownField {
+                path,
+                name: &key.text,
+                value,
+            });
         } else {
-            problems.unknown_field(value.at, &path, known::suggestion(&key.text, known));
+            problems.add_unknown_field(value.at, &path, known::suggest_field(&key.text, known));
         }
     }
-    found
+    fields
 }

@@ -2,16 +2,28 @@
 
 use crate::scope::ScopeKind;
 
-/// Entities that can have plugins, and the field with their name.
-pub(super) const PARENTS: [(&str, ScopeKind, &str); 4] = [
-    ("services", ScopeKind::Service, "name"),
-    ("routes", ScopeKind::Route, "name"),
-    ("consumers", ScopeKind::Consumer, "username"),
-    ("consumer_groups", ScopeKind::ConsumerGroup, "name"),
-];
+/// The kind of scope that the entities of a list give to the plugins nested in them.
+pub(super) fn parent_kind(list: &str) -> Option<ScopeKind> {
+    match list {
+        "services" => Some(ScopeKind::Service),
+        "routes" => Some(ScopeKind::Route),
+        "consumers" => Some(ScopeKind::Consumer),
+        "consumer_groups" => Some(ScopeKind::ConsumerGroup),
+        _ => None,
+    }
+}
+
+/// The field that holds the name of such an entity.
+pub(super) fn name_field(kind: ScopeKind) -> &'static str {
+    if kind == ScopeKind::Consumer {
+        "username"
+    } else {
+        "name"
+    }
+}
 
 /// Entities that can be nested in others or contain others. Further lists in an entity are plain fields.
-pub(super) const ENTITIES: [&str; 17] = [
+pub(super) const ENTITY_KINDS: [&str; 17] = [
     "plugins",
     "services",
     "routes",
@@ -32,7 +44,7 @@ pub(super) const ENTITIES: [&str; 17] = [
 ];
 
 /// Fields at the top that are no entities.
-pub(super) const TOP: [&str; 9] = [
+pub(super) const HEADER_FIELDS: [&str; 9] = [
     "_format_version",
     "_info",
     "_workspace",
@@ -44,7 +56,7 @@ pub(super) const TOP: [&str; 9] = [
     "_kctl",
 ];
 
-pub(super) const INFO: [&str; 6] = [
+pub(super) const INFO_FIELDS: [&str; 6] = [
     "select_tags",
     "default_lookup_tags",
     "defaults",
@@ -53,7 +65,7 @@ pub(super) const INFO: [&str; 6] = [
     "include_plugin_definitions",
 ];
 
-pub(super) const PLUGIN: [&str; 13] = [
+pub(super) const PLUGIN_FIELDS: [&str; 13] = [
     "name",
     "id",
     "instance_name",
@@ -70,31 +82,32 @@ pub(super) const PLUGIN: [&str; 13] = [
 ];
 
 /// Fields of a plugin that Kong sets itself, or that only people read. Kong's exports have them.
-pub(super) const IGNORED: [&str; 5] = ["created_at", "updated_at", "ws_id", "_comment", "_ignore"];
+pub(super) const IGNORED_FIELDS: [&str; 5] =
+    ["created_at", "updated_at", "ws_id", "_comment", "_ignore"];
 
 /// Fields of a plugin that change what it does, but that [`Entry`](crate::Entry) does not have.
-pub(super) const UNSUPPORTED: [&str; 4] = ["partials", "condition", "model", "run_on"];
+pub(super) const UNSUPPORTED_FIELDS: [&str; 4] = ["partials", "condition", "model", "run_on"];
 
 /// How similar (0 to 1) a known name must be to be suggested.
-const ALIKE: f64 = 0.8;
+const MIN_SIMILARITY: f64 = 0.8;
 
 /// Says which field was probably meant, or lists all of them.
-pub(super) fn suggestion(unknown: &str, known: &[&str]) -> String {
+pub(super) fn suggest_field(unknown: &str, known: &[&str]) -> String {
     let score = |name: &str| strsim::jaro_winkler(&unknown.to_lowercase(), name);
     match known.iter().max_by(|a, b| score(a).total_cmp(&score(b))) {
-        Some(nearest) if score(nearest) >= ALIKE => format!("did you mean {nearest}?"),
+        Some(nearest) if score(nearest) >= MIN_SIMILARITY => format!("did you mean {nearest}?"),
         _ => format!("known fields: {}", known.join(", ")),
     }
 }
 
-/// The name that was meant by a misspelt `plugins` or the name of a parent, which would hide plugins.
-pub(super) fn misspelt(name: &str, known: &[&'static str]) -> Option<&'static str> {
+/// Finds the known name that differs from `name` by at most one typo. A misspelt `plugins` or
+/// `services` would otherwise hide plugins silently.
+pub(super) fn correct_typo(name: &str, known: &[&'static str]) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     // Every field of every entity gets here, so the cheap comparison comes first.
-    let near = |known: &&&str| {
+    known.iter().copied().find(|known| {
         known.len().abs_diff(name.len()) <= 1 && strsim::damerau_levenshtein(&name, known) <= 1
-    };
-    known.iter().find(near).copied()
+    })
 }
 
 #[cfg(test)]
@@ -110,10 +123,10 @@ mod tests {
             ("tag", "tags"),
         ] {
             assert_eq!(
-                suggestion(unknown, &PLUGIN),
+                suggest_field(unknown, &PLUGIN_FIELDS),
                 format!("did you mean {expected}?")
             );
         }
-        assert!(suggestion("zzz", &PLUGIN).starts_with("known fields: name, id"));
+        assert!(suggest_field("zzz", &PLUGIN_FIELDS).starts_with("known fields: name, id"));
     }
 }

@@ -8,31 +8,38 @@ pub(super) struct LineTree {
     /// The key in a map; `None` in a list.
     pub key: Option<String>,
     pub at: FileLine,
-    pub below: Vec<LineTree>,
+    pub children: Vec<LineTree>,
 }
 
 impl LineTree {
     /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the nearest field around it.
     pub fn find(&self, path: &str) -> FileLine {
         let path = path.strip_prefix('.').unwrap_or(path);
-        self.below(path)
+        self.find_child(path)
             .map_or(self.at, |(field, rest)| field.find(rest))
     }
 
-    /// The field that the path begins with, and the rest. A key may contain dots, so the longest one counts.
-    fn below<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
-        if self.below.first()?.key.is_none() {
-            let digits = path.strip_prefix('[').unwrap_or(path);
-            let end = digits
-                .find(|c: char| !c.is_ascii_digit())
-                .unwrap_or(digits.len());
-            let (index, rest) = digits.split_at(end);
-            return Some((
-                self.below.get(index.parse::<usize>().ok()?)?,
-                rest.strip_prefix(']').unwrap_or(rest),
-            ));
+    /// The child that the path begins with, and the rest of the path.
+    fn find_child<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
+        let is_list = self.children.first()?.key.is_none();
+        if is_list {
+            self.find_element(path)
+        } else {
+            self.find_field(path)
         }
-        let matching = self.below.iter().filter_map(|field| {
+    }
+
+    fn find_element<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
+        let path = path.strip_prefix('[').unwrap_or(path);
+        let digits = path.bytes().take_while(u8::is_ascii_digit).count();
+        let (index, rest) = path.split_at(digits);
+        let element = self.children.get(index.parse::<usize>().ok()?)?;
+        Some((element, rest.strip_prefix(']').unwrap_or(rest)))
+    }
+
+    /// A key may contain dots, so the longest matching key wins.
+    fn find_field<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
+        let matching = self.children.iter().filter_map(|field| {
             let rest = path.strip_prefix(field.key.as_deref()?)?;
             (rest.is_empty() || rest.starts_with(['.', '['])).then_some((field, rest))
         });
@@ -44,11 +51,11 @@ impl LineTree {
 mod tests {
     use super::*;
 
-    fn field(key: Option<&str>, line: u32, below: Vec<LineTree>) -> LineTree {
+    fn field(key: Option<&str>, line: u32, children: Vec<LineTree>) -> LineTree {
         LineTree {
             key: key.map(str::to_owned),
             at: FileLine { file: 0, line },
-            below,
+            children,
         }
     }
 

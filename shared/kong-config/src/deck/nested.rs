@@ -1,12 +1,23 @@
 //! Finds the plugins at the top of a file and under services, routes, consumers and consumer groups.
+//!
+//! All other entities are only counted, because kctl leaves them to decK.
 
 use std::collections::BTreeMap;
 
-use super::field::{self, expected};
-use super::known::{self, ENTITIES, PARENTS, TOP};
+use super::field::{self, report_wrong_type};
+use super::known::{self, ENTITY_KINDS, HEADER_FIELDS};
 use super::node::Node;
 use super::problem::{DeckProblems, FIELD_INVALID};
 use crate::scope::{ScopeKind, by_custom_id};
+
+/// The top-level lists that usually hold plugins. A typo in one of them would hide its plugins.
+const PLUGIN_HOLDERS: [&str; 5] = [
+    "plugins",
+    "services",
+    "routes",
+    "consumers",
+    "consumer_groups",
+];
 
 /// A plugin in the file.
 #[derive(Debug)]
@@ -26,30 +37,26 @@ pub(super) struct Entities<'a> {
 }
 
 impl<'a> Entities<'a> {
-    /// Reads a field at the top of a file that is not one of [`TOP`].
+    /// Reads a field at the top of a file that is not one of [`HEADER_FIELDS`].
     pub fn read(&mut self, kind: &'a str, list: &'a Node, problems: &mut DeckProblems) {
-        if ENTITIES.contains(&kind) {
-            return self.list(kind, list, kind, None, problems);
+        if ENTITY_KINDS.contains(&kind) {
+            return self.read_list(kind, list, kind, None, problems);
         }
-        let walked = [
-            "plugins",
-            "services",
-            "routes",
-            "consumers",
-            "consumer_groups",
-        ];
-        let meant = known::misspelt(kind, &walked);
+
+        let correction = known::correct_typo(kind, &PLUGIN_HOLDERS);
         // Plugins can bring entities of their own, so unknown lists are fine if they cannot hide anything.
-        let entities =
+        let is_entity_list =
             (list.is_list() || list.is_null()) && list.elements().iter().all(Node::is_map);
-        if meant.is_none() && !kind.starts_with('_') && entities {
+        if correction.is_none() && !kind.starts_with('_') && is_entity_list {
             return self.count(kind, list.elements().len());
         }
-        let hint = match meant {
-            Some(meant) => format!("did you mean {meant}?"),
-            None => known::suggestion(kind, &[TOP.as_slice(), &walked].concat()),
+        let hint = match correction {
+            Some(correction) => format!("did you mean {correction}?"),
+            None => {
+                known::suggest_field(kind, &[HEADER_FIELDS.as_slice(), &PLUGIN_HOLDERS].concat())
+            }
         };
-        problems.unknown_field(list.at, kind, hint);
+        problems.add_unknown_field(list.at, kind, hint);
     }
 
     fn count(&mut self, kind: &str, more: usize) {
@@ -58,8 +65,8 @@ impl<'a> Entities<'a> {
         }
     }
 
-    /// The recursion ends with the depth of the file.
-    fn list(
+    /// Reads a list of entities of one kind. The parser's depth limit bounds the recursion.
+    fn read_list(
         &mut self,
         kind: &'a str,
         list: &'a Node,
@@ -67,20 +74,26 @@ impl<'a> Entities<'a> {
         parent: Option<Parent<'a>>,
         problems: &mut DeckProblems,
     ) {
-        for (index, node) in field::list(list, path, problems).iter().enumerate() {
+        for (index, node) in field::read_list(list, path, problems).iter().enumerate() {
             let path = format!("{path}[{index}]");
             if !node.is_map() {
-                expected("a map", node, &path, problems);
+                report_wrong_type("a map", node, &path, problems);
             } else if kind == "plugins" {
                 self.plugins.push(PluginNode { node, path, parent });
             } else {
                 self.count(kind, 1);
-                self.children(kind, node, &path, problems);
+                self.read_children(kind, node, &path, problems);
             }
         }
     }
 
-    fn children(&mut self, kind: &str, entity: &'a Node, path: &str, problems: &mut DeckProblems) {
+    fn read_children(
+        &mut self,
+        kind: &str,
+        entity: &'a Node,
+        path: &str,
+        problems: &mut DeckProblems,
+    ) {
         for (key, value) in entity.entries() {
             let path = || format!("{path}.{}", key.text);
             match key.text.as_str() {
@@ -91,17 +104,23 @@ impl<'a> Entities<'a> {
                         let hint = "add a name, or move the plugins to the top";
                         problems.add(FIELD_INVALID, value.at, &path(), message, hint);
                     }
-                    self.list("plugins", value, &path(), parent, problems);
+                    self.read_list("plugins", value, &path(), parent, problems);
                 }
                 // These are members of the group, which are declared elsewhere.
                 "consumers" if kind == "consumer_groups" => {}
                 // Some entities have a field of the same name that lists ids.
-                name if ENTITIES.contains(&name) && value.elements().iter().all(Node::is_map) => {
-                    self.list(name, value, &path(), None, problems);
+                name if ENTITY_KINDS.contains(&name)
+                    && value.elements().iter().all(Node::is_map) =>
+                {
+                    self.read_list(name, value, &path(), None, problems);
                 }
                 name => {
-                    if let Some(meant) = known::misspelt(name, &["plugins", "routes"]) {
-                        problems.unknown_field(value.at, &path(), format!("did you mean {meant}?"));
+                    if let Some(correction) = known::correct_typo(name, &["plugins", "routes"]) {
+                        problems.add_unknown_field(
+                            value.at,
+                            &path(),
+                            format!("did you mean {correction}?"),
+                        );
                     }
                 }
             }
@@ -112,7 +131,7 @@ impl<'a> Entities<'a> {
 /// A service, route, consumer or consumer group with plugins in it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parent<'a> {
-    pub part: ScopeKind,
+    pub scope_kind: ScopeKind,
     name: Option<&'a str>,
     id: Option<&'a str>,
     custom_id: Option<&'a str>,
@@ -121,20 +140,22 @@ pub(super) struct Parent<'a> {
 impl<'a> Parent<'a> {
     /// `None` if nothing identifies it.
     fn new(kind: &str, entity: &'a Node) -> Option<Self> {
-        let (_, part, name) = PARENTS.iter().find(|(parent, ..)| *parent == kind)?;
-        let written = |key: &str| {
+        let scope_kind = known::parent_kind(kind)?;
+        let text_of = |key: &str| {
             entity
                 .get(key)
-                .and_then(Node::written)
+                .and_then(Node::scalar_text)
                 .filter(|text| !text.is_empty())
         };
-        let [name, id, custom_id] = [*name, "id", "custom_id"].map(written);
-        name.or(id).or(custom_id).map(|_| Self {
-            part: *part,
-            name,
-            id,
-            custom_id,
-        })
+        let parent = Self {
+            scope_kind,
+            name: text_of(known::name_field(scope_kind)),
+            id: text_of("id"),
+            custom_id: text_of("custom_id"),
+        };
+        let is_identified =
+            parent.name.is_some() || parent.id.is_some() || parent.custom_id.is_some();
+        is_identified.then_some(parent)
     }
 
     /// How its plugins refer to it.
@@ -145,7 +166,7 @@ impl<'a> Parent<'a> {
         )
     }
 
-    pub fn is_meant_by(self, text: &str) -> bool {
+    pub fn is_referenced_by(self, text: &str) -> bool {
         self.name == Some(text)
             || self.id.is_some_and(|id| id.eq_ignore_ascii_case(text))
             || self

@@ -1,8 +1,8 @@
-//! The contents of a file, with the line of every value.
+//! A parsed YAML file as a tree, with the line of every value.
 
-use super::budget::weight;
+use super::budget::Size;
 use super::problem::FileLine;
-use super::scalar::{Meaning, meaning};
+use super::scalar::{Meaning, interpret_scalar};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
@@ -13,7 +13,7 @@ pub(super) struct Node {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Kind {
-    /// Written without quotes, so [`meaning`] decides what it is.
+    /// Written without quotes, so [`interpret_scalar`] decides what it is.
     Plain(String),
     Text(String),
     List(Vec<Node>),
@@ -55,7 +55,7 @@ impl Node {
     }
 
     /// Text, numbers and booleans as they are written. An account number such as `0042` keeps its zeros.
-    pub fn written(&self) -> Option<&str> {
+    pub fn scalar_text(&self) -> Option<&str> {
         match &self.kind {
             Kind::Text(text) => Some(text),
             Kind::Plain(text) if !self.is_null() => Some(text),
@@ -64,7 +64,10 @@ impl Node {
     }
 
     pub fn is_null(&self) -> bool {
-        matches!(&self.kind, Kind::Plain(text) if meaning(text) == Meaning::Plain(serde_json::Value::Null))
+        match &self.kind {
+            Kind::Plain(text) => interpret_scalar(text) == Meaning::Plain(serde_json::Value::Null),
+            _ => false,
+        }
     }
 
     /// A key without a value, which is often a mistake. `null` and `~` are intended.
@@ -87,7 +90,7 @@ impl Node {
         match &self.kind {
             Kind::Plain(_) if self.is_missing() => "empty",
             Kind::Plain(_) if self.is_null() => "null",
-            Kind::Plain(text) => match meaning(text) {
+            Kind::Plain(text) => match interpret_scalar(text) {
                 Meaning::Plain(serde_json::Value::Bool(_)) => "true or false",
                 Meaning::Plain(serde_json::Value::Number(_)) => "a number",
                 _ => "text",
@@ -98,24 +101,15 @@ impl Node {
         }
     }
 
-    /// The number of values in here, with long text counted as several, and how deep they are nested.
-    pub fn size(&self) -> (usize, usize) {
-        if let Kind::Plain(text) | Kind::Text(text) = &self.kind {
-            return (1 + weight(text.len()), 1);
+    pub fn size(&self) -> Size {
+        match &self.kind {
+            Kind::Plain(text) | Kind::Text(text) => Size::of_text(text),
+            Kind::List(elements) => elements.iter().fold(Size::EMPTY, |size, element| {
+                size.with_child("", element.size())
+            }),
+            Kind::Map(entries) => entries.iter().fold(Size::EMPTY, |size, (key, value)| {
+                size.with_child(&key.text, value.size())
+            }),
         }
-        let children = self
-            .elements()
-            .iter()
-            .chain(self.entries().iter().map(|(_, value)| value));
-        let keys: usize = self
-            .entries()
-            .iter()
-            .map(|(key, _)| weight(key.text.len()))
-            .sum();
-        children
-            .map(Node::size)
-            .fold((1 + keys, 1), |(values, depth), (more, below)| {
-                (values + more, depth.max(below + 1))
-            })
     }
 }

@@ -1,23 +1,33 @@
-//! One plugin of a file, checked.
+//! Turns one plugin of a decK file into an [`Entry`], and checks the names and types of its fields.
+//!
+//! The entry also inherits from its surroundings: the file's `select_tags`, the entity that the
+//! plugin is nested in, and the shared configuration that `_config` names.
 
 use serde_json::{Map, Value};
 
 use super::budget::Budget;
 use super::config::{Converter, add_shared};
-use super::field::{self, expected};
+use super::field::{self, report_wrong_type};
 use super::header::Header;
-use super::known::{self, IGNORED, PARENTS, PLUGIN, UNSUPPORTED};
+use super::known::{self, IGNORED_FIELDS, PLUGIN_FIELDS, UNSUPPORTED_FIELDS};
 use super::lines::LineTree;
 use super::nested::PluginNode;
 use super::node::{Key, Kind, Node};
 use super::problem::{self, DeckProblems, FIELD_INVALID, FILE_INVALID, FileLine};
-use super::scalar::{Meaning, meaning};
+use super::scalar::{Meaning, interpret_scalar};
 use crate::scope::{ScopeKind, by_custom_id};
 use crate::{Entry, Scope};
 
+/// A plugin's field `_config`, which names one of the `_plugin_configs`.
+struct SharedConfigRef {
+    name: String,
+    at: FileLine,
+    path: String,
+}
+
 /// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the field.
 pub(super) fn read(
-    found: &PluginNode,
+    plugin: &PluginNode,
     header: &Header,
     budget: &mut Budget,
     problems: &mut DeckProblems,
@@ -30,38 +40,50 @@ pub(super) fn read(
         config: Map::new().into(),
         enabled: true,
         protocols: None,
-        tags: header.selection.of(found.node.at.file).cloned().collect(),
+        tags: header
+            .selection
+            .tags_of(plugin.node.at.file)
+            .cloned()
+            .collect(),
         ordering: None,
     };
 
     let mut lines = LineTree {
         key: None,
-        at: found.node.at,
-        below: Vec::new(),
+        at: plugin.node.at,
+        children: Vec::new(),
     };
-    let mut own = None;
+    let mut own_config = None;
     let mut shared = None;
-    for (key, node) in found.node.entries() {
+    for (key, node) in plugin.node.entries() {
         let name = key.text.as_str();
-        let path = format!("{}.{}", found.path, key.text);
-        let mut below = Vec::new();
+        let path = format!("{}.{}", plugin.path, key.text);
+        let mut children = Vec::new();
         match name {
-            "name" => entry.name = field::text(node, &path, problems).unwrap_or_default(),
-            "id" => entry.id = field::text(node, &path, problems),
-            "instance_name" => entry.instance_name = field::text(node, &path, problems),
-            "config" if node.is_map() => own = Some(node.entries()),
+            "name" => entry.name = field::read_text(node, &path, problems).unwrap_or_default(),
+            "id" => entry.id = field::read_text(node, &path, problems),
+            "instance_name" => entry.instance_name = field::read_text(node, &path, problems),
+            "config" if node.is_map() => own_config = Some(node.entries()),
             "_config" => {
-                shared = field::text(node, &path, problems).map(|name| (name, node.at, path))
+                shared = field::read_text(node, &path, problems).map(|name| SharedConfigRef {
+                    name,
+                    at: node.at,
+                    path,
+                })
             }
-            "enabled" => entry.enabled = boolean(node, &path, problems),
+            "enabled" => entry.enabled = read_enabled(node, &path, problems),
             "protocols" if node.is_null() => {}
-            "protocols" => entry.protocols = Some(field::texts(node, &path, problems)),
-            "tags" => entry.tags.extend(field::texts(node, &path, problems)),
+            "protocols" => entry.protocols = Some(field::read_texts(node, &path, problems)),
+            "tags" => entry.tags.extend(field::read_texts(node, &path, problems)),
             "ordering" if node.is_map() => {
-                let (value, lines) = Converter { path, problems }.map(node.entries());
-                (entry.ordering, below) = (Some(value.into()), lines);
+                let (ordering, ordering_lines) =
+                    Converter { path, problems }.convert_map(node.entries());
+                entry.ordering = Some(ordering.into());
+                children = ordering_lines;
             }
-            "config" | "ordering" if !node.is_null() => expected("a map", node, &path, problems),
+            "config" | "ordering" if !node.is_null() => {
+                report_wrong_type("a map", node, &path, problems)
+            }
             "config" | "ordering" => {}
             _ => match ScopeKind::ALL
                 .into_iter()
@@ -69,66 +91,74 @@ pub(super) fn read(
             {
                 Some(part) => entry
                     .scope
-                    .set(part, reference(part, found, node, &path, problems)),
-                None => unused(name, node, &path, problems),
+                    .set(part, read_reference(part, plugin, node, &path, problems)),
+                None => check_other_field(name, node, &path, problems),
             },
         }
-        lines.below.push(LineTree {
+        lines.children.push(LineTree {
             key: Some(name.to_owned()),
             at: node.at,
-            below,
+            children,
         });
     }
 
-    if found
+    // `name:` without a value was reported above; this covers no `name`, and `name: null`.
+    if plugin
         .node
         .get("name")
         .is_none_or(|name| name.is_null() && !name.is_missing())
     {
-        problems.nameless_plugin(found.node.at, &found.path);
+        problems.add_nameless_plugin(plugin.node.at, &plugin.path);
     }
-    if let Some(parent) = found.parent {
-        entry.scope.set(parent.part, Some(parent.reference()));
+    if let Some(parent) = plugin.parent {
+        entry.scope.set(parent.scope_kind, Some(parent.reference()));
     }
 
     // Convert the configuration after the loop, because `config` and `_config` may come in either order.
-    let all = config(own.unwrap_or_default(), shared, header, budget, problems);
+    let own_config = own_config.unwrap_or_default();
+    let merged =
+        shared.and_then(|shared| merge_shared_config(own_config, shared, header, budget, problems));
     let mut converter = Converter {
-        path: format!("{}.config", found.path),
+        path: format!("{}.config", plugin.path),
         problems,
     };
-    let (config, below) = converter.map(all.as_deref().or(own).unwrap_or_default());
+    let (config, config_lines) = converter.convert_map(merged.as_deref().unwrap_or(own_config));
     entry.config = config.into();
-    match lines
-        .below
-        .iter_mut()
-        .find(|field| field.key.as_deref() == Some("config"))
-    {
-        Some(field) => field.below = below,
-        None => lines.below.push(LineTree {
-            key: Some("config".to_owned()),
-            at: found.node.at,
-            below,
-        }),
-    }
+    set_config_lines(&mut lines, config_lines);
     (entry, lines)
 }
 
-/// The plugin's configuration with the values of `_config`; `None` if there are none to add.
-fn config(
-    own: &[(Key, Node)],
-    shared: Option<(String, FileLine, String)>,
+/// Attaches the lines of the configuration's values, even if the plugin has only `_config`.
+fn set_config_lines(plugin: &mut LineTree, children: Vec<LineTree>) {
+    let config = plugin
+        .children
+        .iter_mut()
+        .find(|field| field.key.as_deref() == Some("config"));
+    match config {
+        Some(config) => config.children = children,
+        None => plugin.children.push(LineTree {
+            key: Some("config".to_owned()),
+            at: plugin.at,
+            children,
+        }),
+    }
+}
+
+/// The plugin's configuration with the shared one merged in; `None` if that does not exist.
+fn merge_shared_config(
+    own_config: &[(Key, Node)],
+    shared: SharedConfigRef,
     header: &Header,
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Vec<(Key, Node)>> {
-    let (name, at, path) = shared?;
+    let SharedConfigRef { name, at, path } = shared;
     let Some((node, size)) = header.configs.get(name.as_str()) else {
         let known: Vec<&str> = header.configs.keys().copied().collect();
         let hint = if known.is_empty() {
             "declare it".to_owned()
         } else {
-            known::suggestion(&name, &known)
+            known::suggest_field(&name, &known)
         };
         problems.add(
             FIELD_INVALID,
@@ -139,47 +169,42 @@ fn config(
         );
         return None;
     };
-    let mut config = own.to_vec();
-    match budget.copy(*size) {
+    let mut config = own_config.to_vec();
+    match budget.charge_copies(*size) {
         Ok(()) => add_shared(&mut config, node.entries()),
-        Err((message, hint)) => problems.add(FILE_INVALID, at, &path, message, hint),
+        Err(error) => problems.add(FILE_INVALID, at, &path, error.message, error.hint),
     }
     Some(config)
 }
 
-fn boolean(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
-    let plain = if let Kind::Plain(text) = &node.kind {
-        Some(meaning(text))
-    } else {
-        None
-    };
-    match plain {
-        Some(Meaning::Plain(Value::Bool(value))) => return value,
-        Some(Meaning::Plain(Value::Null)) if !node.is_missing() => return true,
-        _ => {}
+/// Reads `enabled`. It is true for an explicit null, and after a problem.
+fn read_enabled(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
+    if let Kind::Plain(text) = &node.kind {
+        match interpret_scalar(text) {
+            Meaning::Plain(Value::Bool(value)) => return value,
+            Meaning::Plain(Value::Null) if !node.is_missing() => return true,
+            _ => {}
+        }
     }
-    expected("true or false", node, path, problems);
+    report_wrong_type("true or false", node, path, problems);
     true
 }
 
 /// A name or an id, as text or as `{id: …}`, which the Admin API and Terraform use.
-fn reference(
+fn read_reference(
     part: ScopeKind,
-    found: &PluginNode,
+    plugin: &PluginNode,
     node: &Node,
     path: &str,
     problems: &mut DeckProblems,
 ) -> Option<String> {
-    let name = PARENTS
-        .iter()
-        .find(|(_, known, _)| *known == part)
-        .map_or("name", |(.., name)| name);
+    let name = known::name_field(part);
     let reference = if !node.is_map() {
-        field::text(node, path, problems)?
+        field::read_text(node, path, problems)?
     } else if let Some(value) = node.get(name).or_else(|| node.get("id")) {
-        field::text(value, path, problems)?
+        field::read_text(value, path, problems)?
     } else if let Some(value) = node.get("custom_id") {
-        by_custom_id(&field::text(value, path, problems)?)
+        by_custom_id(&field::read_text(value, path, problems)?)
     } else {
         let hint = format!("write {}: NAME", part.as_str());
         problems.add(
@@ -191,10 +216,11 @@ fn reference(
         );
         return None;
     };
-    // Naming the entity around the plugin once more does no harm, another one does.
-    if let Some(parent) = found
-        .parent
-        .filter(|parent| parent.part == part && !parent.is_meant_by(&reference))
+
+    // A plugin may name the entity that it is nested in, but no other one of that kind.
+    if let Some(parent) = plugin.parent
+        && parent.scope_kind == part
+        && !parent.is_referenced_by(&reference)
     {
         let parent = parent.reference();
         let message = format!(
@@ -213,12 +239,12 @@ fn reference(
 }
 
 /// Reports a field that has no effect here, unless it may be ignored.
-fn unused(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
-    let empty = node.is_null() || node.is_list() && node.elements().is_empty();
+fn check_other_field(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
+    let is_empty = node.is_null() || node.is_list() && node.elements().is_empty();
     // Kong 1 wrote this default into every plugin.
-    let first = name == "run_on" && node.written() == Some("first");
-    if UNSUPPORTED.contains(&name) {
-        if !empty && !first {
+    let is_old_default = name == "run_on" && node.scalar_text() == Some("first");
+    if UNSUPPORTED_FIELDS.contains(&name) {
+        if !is_empty && !is_old_default {
             let message = "kctl does not support this field, and the plugin would do something else without it";
             problems.add(
                 problem::UNSUPPORTED,
@@ -228,7 +254,7 @@ fn unused(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
                 "leave this plugin to decK",
             );
         }
-    } else if !IGNORED.contains(&name) {
-        problems.unknown_field(node.at, path, known::suggestion(name, &PLUGIN));
+    } else if !IGNORED_FIELDS.contains(&name) {
+        problems.add_unknown_field(node.at, path, known::suggest_field(name, &PLUGIN_FIELDS));
     }
 }

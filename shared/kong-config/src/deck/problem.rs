@@ -16,7 +16,7 @@ pub const TEMPLATE: Code = Code::CONFIG_TEMPLATE;
 pub const FIELD_UNKNOWN: Code = Code::CONFIG_FIELD_UNKNOWN;
 /// The value has another type than the field.
 pub const FIELD_TYPE: Code = Code::CONFIG_FIELD_TYPE;
-/// The field lacks a value, or has one that does not mean one thing.
+/// The field lacks a value, or its value is ambiguous.
 pub const FIELD_INVALID: Code = Code::CONFIG_FIELD_INVALID;
 /// Kong rejects the tag.
 pub const TAG_INVALID: Code = Code::CONFIG_TAG_INVALID;
@@ -68,33 +68,40 @@ pub(super) struct FileLine {
     pub line: u32,
 }
 
-/// What ends the reading of a file: a message and a hint.
-pub(crate) type FatalError = (String, &'static str);
+/// A problem that ends the reading of a file.
+#[derive(Debug)]
+pub(crate) struct FatalError {
+    pub message: String,
+    pub hint: &'static str,
+}
 
-pub(crate) fn stop<T>(message: &str, hint: &'static str) -> Result<T, FatalError> {
-    Err((message.to_owned(), hint))
+pub(crate) fn fail<T>(message: &str, hint: &'static str) -> Result<T, FatalError> {
+    Err(FatalError {
+        message: message.to_owned(),
+        hint,
+    })
 }
 
 /// The problems found so far.
 #[derive(Debug)]
 pub(super) struct DeckProblems<'a> {
-    names: Vec<&'a str>,
-    found: Vec<(FileLine, DeckProblem)>,
-    muted: BTreeSet<FileLine>,
+    file_names: Vec<&'a str>,
+    problems: Vec<(FileLine, DeckProblem)>,
+    muted_lines: BTreeSet<FileLine>,
 }
 
 impl<'a> DeckProblems<'a> {
-    pub fn new(names: impl Iterator<Item = &'a str>) -> Self {
+    pub fn new(file_names: impl Iterator<Item = &'a str>) -> Self {
         Self {
-            names: names.collect(),
-            found: Vec::new(),
-            muted: BTreeSet::new(),
+            file_names: file_names.collect(),
+            problems: Vec::new(),
+            muted_lines: BTreeSet::new(),
         }
     }
 
     pub fn place(&self, at: FileLine, path: &str) -> FilePosition {
         let file = self
-            .names
+            .file_names
             .get(at.file as usize)
             .copied()
             .unwrap_or_default();
@@ -113,9 +120,9 @@ impl<'a> DeckProblems<'a> {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        if self.found.len() < MAX_PROBLEMS && !self.muted.contains(&at) {
+        if self.problems.len() < MAX_PROBLEMS && !self.muted_lines.contains(&at) {
             let place = self.place(at, path);
-            self.found.push((
+            self.problems.push((
                 at,
                 DeckProblem {
                     code,
@@ -127,11 +134,11 @@ impl<'a> DeckProblems<'a> {
         }
     }
 
-    pub fn unknown_field(&mut self, at: FileLine, path: &str, hint: String) {
+    pub fn add_unknown_field(&mut self, at: FileLine, path: &str, hint: String) {
         self.add(FIELD_UNKNOWN, at, path, "unknown field", hint);
     }
 
-    pub fn nameless_plugin(&mut self, at: FileLine, path: &str) {
+    pub fn add_nameless_plugin(&mut self, at: FileLine, path: &str) {
         self.add(
             FIELD_INVALID,
             at,
@@ -143,16 +150,19 @@ impl<'a> DeckProblems<'a> {
 
     /// Ignores later problems of lines whose value is unknown, because they would only be consequences.
     pub fn mute(&mut self, lines: Vec<FileLine>) {
-        self.muted.extend(lines);
+        self.muted_lines.extend(lines);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.found.is_empty()
+        self.problems.is_empty()
     }
 
     /// All problems in the order of the files.
     pub fn into_sorted(mut self) -> Vec<DeckProblem> {
-        self.found.sort_by_key(|(at, _)| *at);
-        self.found.into_iter().map(|(_, problem)| problem).collect()
+        self.problems.sort_by_key(|(at, _)| *at);
+        self.problems
+            .into_iter()
+            .map(|(_, problem)| problem)
+            .collect()
     }
 }

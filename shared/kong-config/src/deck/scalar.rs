@@ -4,8 +4,8 @@
 
 use serde_json::{Number, Value};
 
-/// Values that one of the two reads as a boolean and the other one as text.
-const ONLY_DECK: [&str; 4] = ["y", "Y", "n", "N"];
+/// decK reads these as booleans, Kong as text.
+const DECK_ONLY_BOOLEANS: [&str; 4] = ["y", "Y", "n", "N"];
 
 const TOO_LONG: Meaning = Meaning::Ambiguous("the number has more digits than Kong can store");
 
@@ -16,53 +16,56 @@ pub(crate) enum Meaning {
     Ambiguous(&'static str),
 }
 
-pub(crate) fn meaning(text: &str) -> Meaning {
+pub(crate) fn interpret_scalar(text: &str) -> Meaning {
     let value = match text {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "true" | "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Bool(true),
         "false" | "False" | "FALSE" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => {
             Value::Bool(false)
         }
-        _ if ONLY_DECK.contains(&text) => {
+        _ if DECK_ONLY_BOOLEANS.contains(&text) => {
             return Meaning::Ambiguous(
                 "decK reads this letter as true or false, Kong reads it as text",
             );
         }
-        _ => return number(text),
+        _ => return parse_number(text),
     };
     Meaning::Plain(value)
 }
 
-fn number(text: &str) -> Meaning {
-    let is_text = || Meaning::Plain(Value::String(text.to_owned()));
+fn parse_number(text: &str) -> Meaning {
+    let as_text = || Meaning::Plain(Value::String(text.to_owned()));
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     if [".inf", ".Inf", ".INF", ".nan", ".NaN", ".NAN"].contains(&unsigned) {
         return Meaning::Ambiguous("JSON has no such number");
     }
     if !unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
-        return is_text();
+        return as_text();
     }
-    let plain = unsigned.replace('_', "");
+
+    let digits = unsigned.replace('_', "");
     let negative = text.starts_with('-');
-    if let Some(integer) = integer(&plain) {
-        return match signed(integer, negative) {
+    if let Some(integer) = parse_integer(&digits) {
+        return match apply_sign(integer, negative) {
             Some(number) => Meaning::Plain(Value::Number(number)),
             None => TOO_LONG,
         };
     }
-    match plain
+
+    let float = digits
         .parse::<f64>()
         .ok()
-        .and_then(|float| Number::from_f64(if negative { -float } else { float }))
-    {
-        Some(_) if plain.bytes().all(|b| b.is_ascii_digit()) => TOO_LONG,
+        .and_then(|float| Number::from_f64(if negative { -float } else { float }));
+    match float {
+        // Only digits, yet no `u64`: an integer that is too large.
+        Some(_) if digits.bytes().all(|b| b.is_ascii_digit()) => TOO_LONG,
         Some(number) => Meaning::Plain(Value::Number(number)),
-        None => is_text(),
+        None => as_text(),
     }
 }
 
 /// An integer in one of the notations of Go; a leading zero means octal.
-fn integer(digits: &str) -> Option<u64> {
+fn parse_integer(digits: &str) -> Option<u64> {
     let (digits, radix) = match digits.as_bytes() {
         [b'0', b'x' | b'X', ..] => (&digits[2..], 16),
         [b'0', b'o' | b'O', ..] => (&digits[2..], 8),
@@ -77,7 +80,7 @@ fn integer(digits: &str) -> Option<u64> {
     }
 }
 
-fn signed(integer: u64, negative: bool) -> Option<Number> {
+fn apply_sign(integer: u64, negative: bool) -> Option<Number> {
     if negative {
         0_i64.checked_sub_unsigned(integer).map(Number::from)
     } else {
@@ -87,16 +90,18 @@ fn signed(integer: u64, negative: bool) -> Option<Number> {
 
 /// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for anything else.
 pub(super) fn is_surely_text(text: &str) -> bool {
-    let plain = text.replace('_', "");
-    let words = ["yes", "no", "on", "off", "true", "false", "null", "<<"];
-    let word = words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    !word
-        && !plain.is_empty()
-        && [text, &plain]
+    let without_underscores = text.replace('_', "");
+    let keywords = ["yes", "no", "on", "off", "true", "false", "null", "<<"];
+    let is_keyword = keywords
+        .iter()
+        .any(|keyword| text.eq_ignore_ascii_case(keyword));
+    !is_keyword
+        && !without_underscores.is_empty()
+        && [text, &without_underscores]
             .iter()
-            .all(|text| matches!(meaning(text), Meaning::Plain(Value::String(_))))
-        && !plain.starts_with("0x")
-        && !is_time(&plain)
+            .all(|text| matches!(interpret_scalar(text), Meaning::Plain(Value::String(_))))
+        && !without_underscores.starts_with("0x")
+        && !is_time(&without_underscores)
         && !is_date(text)
 }
 
@@ -108,6 +113,7 @@ fn is_time(text: &str) -> bool {
             .all(|b| b.is_ascii_digit() || b":.+-".contains(&b))
 }
 
+/// Whether the text begins like `2026-12-17`, which YAML 1.1 reads as a timestamp.
 fn is_date(text: &str) -> bool {
     let mut parts = text
         .splitn(3, '-')
@@ -159,7 +165,7 @@ mod tests {
             ("0x+1", json!("0x+1")),
             (".internal", json!(".internal")),
         ] {
-            assert_eq!(meaning(text), Meaning::Plain(value), "{text}");
+            assert_eq!(interpret_scalar(text), Meaning::Plain(value), "{text}");
         }
     }
 
@@ -174,7 +180,10 @@ mod tests {
             "18446744073709551616",
             "-9223372036854775809",
         ] {
-            assert!(matches!(meaning(text), Meaning::Ambiguous(_)), "{text}");
+            assert!(
+                matches!(interpret_scalar(text), Meaning::Ambiguous(_)),
+                "{text}"
+            );
         }
     }
 

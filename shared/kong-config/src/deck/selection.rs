@@ -1,11 +1,13 @@
 //! Decides which `select_tags` the plugins of each file get.
 //!
-//! decK joins the tags of all files, so that one team's prune later deletes the plugins of another. Here, tags stay with their
-//! file. Only a file without any list of entities lends its tags to the files that have none.
+//! A *prune* deletes the configurations that have these tags but are not in the files. decK joins
+//! the tags of all files, so one team's prune can later delete the plugins of another. Here, tags
+//! stay with their file. The exception is a *header-only* file, which has no entities: files
+//! without tags inherit its tags.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::known::TOP;
+use super::known::HEADER_FIELDS;
 use super::node::Node;
 use super::problem::{DeckProblem, DeckProblems, FILES_CONFLICT, FileLine};
 
@@ -13,7 +15,7 @@ const PATH: &str = "_info.select_tags";
 
 #[derive(Debug, Default)]
 pub(super) struct Selection {
-    /// By file.
+    /// By the number of a file: its tags, and the line to report for them.
     tags: BTreeMap<u32, (BTreeSet<String>, FileLine)>,
 }
 
@@ -24,27 +26,23 @@ impl Selection {
         }
     }
 
-    /// Completes the tags of the files that have these plugins.
-    pub fn lend(
+    /// Gives the tags of the header-only files to each file that has plugins but no tags.
+    pub fn inherit_tags(
         &mut self,
         roots: &[Node],
         plugins: impl Iterator<Item = FileLine>,
         problems: &mut DeckProblems,
     ) {
-        let is_header = |root: &&Node| {
-            root.entries()
-                .iter()
-                .all(|(key, _)| TOP.contains(&key.text.as_str()))
-        };
-        let lent: BTreeMap<_, _> = roots
+        // Keyed by the tags, so that equal sets count once.
+        let inheritable: BTreeMap<_, _> = roots
             .iter()
-            .filter(is_header)
+            .filter(|root| is_header_only(root))
             .filter_map(|root| self.tags.get(&root.at.file).cloned())
             .collect();
 
         for at in plugins {
             self.tags.entry(at.file).or_insert_with(|| {
-                if lent.len() > 1 {
+                if inheritable.len() > 1 {
                     let message =
                         "this file has no select_tags, and other files offer different ones";
                     problems.add(
@@ -55,17 +53,17 @@ impl Selection {
                         "use the files of one team at a time",
                     );
                 }
-                (lent.keys().next().cloned().unwrap_or_default(), at)
+                (inheritable.keys().next().cloned().unwrap_or_default(), at)
             });
         }
     }
 
-    pub fn of(&self, file: u32) -> impl Iterator<Item = &String> + Clone {
+    pub fn tags_of(&self, file: u32) -> impl Iterator<Item = &String> + Clone {
         self.tags.get(&file).into_iter().flat_map(|(tags, _)| tags)
     }
 
     /// The tags of all files.
-    pub fn all(&self) -> BTreeSet<String> {
+    pub fn all_tags(&self) -> BTreeSet<String> {
         self.tags
             .values()
             .flat_map(|(tags, _)| tags)
@@ -74,17 +72,23 @@ impl Selection {
     }
 
     /// Why the files cannot be pruned together.
-    pub fn conflict(&self, problems: &DeckProblems) -> Option<DeckProblem> {
-        let (first, there) = self.tags.values().next()?;
-        let (_, at) = self.tags.values().find(|(tags, _)| tags != first)?;
+    pub fn find_prune_conflict(&self, problems: &DeckProblems) -> Option<DeckProblem> {
+        let (first_tags, first_line) = self.tags.values().next()?;
+        let (_, at) = self.tags.values().find(|(tags, _)| tags != first_tags)?;
         Some(DeckProblem {
             code: FILES_CONFLICT,
             place: problems.place(*at, PATH),
             message: format!(
                 "{} has other select_tags, so it is unclear what to prune",
-                problems.place(*there, "").file
+                problems.place(*first_line, "").file
             ),
             hint: "use --prune with the files of one team at a time".to_owned(),
         })
     }
+}
+
+fn is_header_only(root: &Node) -> bool {
+    root.entries()
+        .iter()
+        .all(|(key, _)| HEADER_FIELDS.contains(&key.text.as_str()))
 }

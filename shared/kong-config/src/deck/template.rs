@@ -8,7 +8,7 @@ mod expression;
 use std::collections::BTreeSet;
 
 use super::problem::{DeckProblems, FileLine, TEMPLATE};
-use super::text::unix_lines;
+use super::text::normalize_line_ends;
 
 pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
@@ -19,7 +19,7 @@ const CLOSE: &str = "}}";
 const MAX_INSERTED: usize = 16 << 20;
 
 /// Stands for a value that is unknown. It is valid wherever YAML allows a value.
-const UNKNOWN: &str = "0";
+const PLACEHOLDER: &str = "0";
 
 /// The text to parse.
 #[derive(Debug)]
@@ -28,26 +28,24 @@ pub(super) struct ExpandedText {
     /// The line of the file for each line of `text`; empty if they are the same.
     lines: Vec<u32>,
     /// Lines of the file with a value from an expression.
-    inserted: BTreeSet<u32>,
+    expression_lines: BTreeSet<u32>,
 }
 
 impl ExpandedText {
     /// The line of the file for a line of the text, both counted from 1.
     pub fn line(&self, line: usize) -> u32 {
-        let last = self.lines.last().copied();
-        let same = u32::try_from(line).unwrap_or(u32::MAX);
-        self.lines
-            .get(line.saturating_sub(1))
-            .copied()
-            .or(last)
-            .unwrap_or(same)
+        match self.lines.get(line.saturating_sub(1)).or(self.lines.last()) {
+            Some(file_line) => *file_line,
+            None => u32::try_from(line).unwrap_or(u32::MAX),
+        }
     }
 
-    pub fn has_value(&self, line: u32) -> bool {
-        self.inserted.contains(&line)
+    pub fn has_expression(&self, line: u32) -> bool {
+        self.expression_lines.contains(&line)
     }
 }
 
+/// Replaces every expression in `text` by its value, and reports those that fail.
 pub(super) fn render(
     file: u32,
     text: String,
@@ -58,7 +56,7 @@ pub(super) fn render(
         return ExpandedText {
             text,
             lines: Vec::new(),
-            inserted: BTreeSet::new(),
+            expression_lines: BTreeSet::new(),
         };
     }
 
@@ -66,12 +64,12 @@ pub(super) fn render(
         text: String::with_capacity(text.len()),
         lines: vec![1],
         line: 1,
-        blank: true,
+        is_line_blank: true,
     };
     let mut rest = text.as_str();
-    let mut inserted = BTreeSet::new();
-    let mut room = MAX_INSERTED;
-    let mut unknown = Vec::new();
+    let mut expression_lines = BTreeSet::new();
+    let mut bytes_left = MAX_INSERTED;
+    let mut failed_lines = Vec::new();
 
     while let Some(start) = rest.find(OPEN) {
         if out.is_comment(&rest[..start]) {
@@ -91,45 +89,48 @@ pub(super) fn render(
         };
         let value = match expression::evaluate(rest, env) {
             Ok((value, length)) => {
-                let (inside, after) = rest.split_at(length);
-                if inside.starts_with("- ") {
+                let (expression, after) = rest.split_at(length);
+                // As in Go, `${{- ` and ` -}}` remove the white space before and after.
+                if expression.starts_with("- ") {
                     out.trim();
                 }
                 rest = after;
-                if inside.ends_with(" -}}") {
+                if expression.ends_with(" -}}") {
                     rest = after.trim_start();
                     out.skip(&after[..after.len() - rest.len()]);
                 }
-                if value.len() > room {
+                if value.len() > bytes_left {
                     let message = "the values of all expressions are larger than 16 MiB";
                     problems.add(TEMPLATE, at, "", message, "use smaller values");
                     break;
                 }
-                unix_lines(value)
+                normalize_line_ends(value)
             }
             Err(error) => {
+                // Go on with a placeholder, so that all bad expressions are reported at once.
                 problems.add(TEMPLATE, at, "", error.message, error.hint);
-                unknown.push(at);
+                failed_lines.push(at);
                 let line = rest.split('\n').next().unwrap_or_default();
                 rest = &rest[line.find(CLOSE).map_or(line.len(), |end| end + CLOSE.len())..];
-                UNKNOWN.to_owned()
+                PLACEHOLDER.to_owned()
             }
         };
 
-        room -= value.len().min(room);
-        inserted.insert(at.line);
+        bytes_left -= value.len().min(bytes_left);
+        expression_lines.insert(at.line);
         out.insert(&value);
     }
 
     out.copy(rest);
-    problems.mute(unknown);
+    problems.mute(failed_lines);
     ExpandedText {
         text: out.text,
         lines: out.lines,
-        inserted,
+        expression_lines,
     }
 }
 
+/// The expanded text so far.
 struct Output {
     text: String,
     /// The line of the file for each line of `text`.
@@ -137,19 +138,28 @@ struct Output {
     /// The current line of the file.
     line: u32,
     /// Whether the current line has only white space so far.
-    blank: bool,
+    is_line_blank: bool,
 }
 
 impl Output {
     /// Whether the line that `text` ends in is a comment.
     fn is_comment(&self, text: &str) -> bool {
-        let line = text.rsplit('\n').next().unwrap_or_default();
-        (self.blank || line.len() < text.len()) && line.trim_start().starts_with('#')
+        self.last_line(text)
+            .is_some_and(|line| line.starts_with('#'))
     }
 
+    /// The last line of `text` without its indentation; `None` if it continues earlier output.
+    fn last_line<'a>(&self, text: &'a str) -> Option<&'a str> {
+        match text.rsplit_once('\n') {
+            Some((_, line)) => Some(line.trim_start()),
+            None if self.is_line_blank => Some(text.trim_start()),
+            None => None,
+        }
+    }
+
+    /// Appends text of the file.
     fn copy(&mut self, text: &str) {
-        let line = text.rsplit('\n').next().unwrap_or_default();
-        self.blank = (self.blank || line.len() < text.len()) && line.trim_start().is_empty();
+        self.is_line_blank = self.last_line(text) == Some("");
         self.text.push_str(text);
         for _ in text.matches('\n') {
             self.line += 1;
@@ -157,12 +167,14 @@ impl Output {
         }
     }
 
+    /// Appends the value of an expression. All its lines belong to the current line of the file.
     fn insert(&mut self, value: &str) {
-        self.blank = false;
+        self.is_line_blank = false;
         self.text.push_str(value);
         self.lines.extend(value.matches('\n').map(|_| self.line));
     }
 
+    /// Drops text of the file, but counts its lines.
     fn skip(&mut self, text: &str) {
         self.line += u32::try_from(text.matches('\n').count()).unwrap_or_default();
     }
@@ -189,7 +201,7 @@ mod tests {
         })
     }
 
-    fn rendered(text: &str) -> (ExpandedText, Vec<(usize, String)>) {
+    fn render_for_test(text: &str) -> (ExpandedText, Vec<(usize, String)>) {
         let mut problems = DeckProblems::new(["f"].into_iter());
         let rendered = render(0, text.to_owned(), &env, &mut problems);
         let found = problems
@@ -220,18 +232,15 @@ mod tests {
             ),
             ("${{ \"#\" }} ${{ env \"DECK_KEY\" }}", "# secret"),
         ] {
-            let (rendered, problems) = rendered(text);
-            assert_eq!(
-                (rendered.text.as_str(), problems),
-                (expected, vec![]),
-                "{text}"
-            );
+            let (rendered, problems) = render_for_test(text);
+            assert_eq!(rendered.text, expected, "{text}");
+            assert_eq!(problems, [], "{text}");
         }
     }
 
     #[test]
     fn lines_are_those_of_the_file() {
-        let (rendered, _) = rendered(
+        let (rendered, _) = render_for_test(
             "a: 1\nb: |\n  ${{ env \"DECK_LINES\" }}\nc: ${{- env \"DECK_KEY\" -}} \n\nd: 1\n",
         );
         let lines = rendered
@@ -248,14 +257,14 @@ mod tests {
             ("c:secretd: 1", 4),
         ];
         assert_eq!(lines.collect::<Vec<_>>(), expected);
-        assert!(rendered.has_value(3));
-        assert!(!rendered.has_value(2));
+        assert!(rendered.has_expression(3));
+        assert!(!rendered.has_expression(2));
     }
 
     #[test]
     fn every_bad_expression_is_reported_with_its_line() {
         let (rendered, problems) =
-            rendered("a: ${{ env \"DECK_NO\" }}\nb: ${{ nope\nc: ${{ env \"DECK_KEY\" }}");
+            render_for_test("a: ${{ env \"DECK_NO\" }}\nb: ${{ nope\nc: ${{ env \"DECK_KEY\" }}");
         assert_eq!(rendered.text, "a: 0\nb: 0\nc: secret");
         let expected = [
             (1, "the environment variable DECK_NO is not set".to_owned()),
@@ -266,7 +275,7 @@ mod tests {
 
     #[test]
     fn values_cannot_grow_without_limit() {
-        let (_, problems) = rendered(&"${{ env \"DECK_LONG\" }}".repeat(9));
+        let (_, problems) = render_for_test(&"${{ env \"DECK_LONG\" }}".repeat(9));
         assert_eq!(problems.len(), 1);
     }
 }

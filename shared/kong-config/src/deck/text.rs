@@ -1,30 +1,38 @@
-//! From the bytes of a file to its text, whatever editor saved it.
+//! Decodes the bytes of a file to text, whichever encoding and line ends its editor used.
 
 /// Larger files are rejected. Dumps of gateways with 100,000 routes are smaller.
 const MAX_BYTES: usize = 64 << 20;
 
-/// Why bytes are no text: the line, the message and the hint.
-pub(super) type DecodeError = (u32, &'static str, &'static str);
+#[derive(Debug, PartialEq)]
+pub(super) struct DecodeError {
+    pub line: u32,
+    pub message: &'static str,
+    pub hint: &'static str,
+}
 
 /// Decodes UTF-8 and UTF-16, with or without a byte order mark, and turns every line end into `\n`.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     if bytes.len() > MAX_BYTES {
-        return Err((1, "the file is larger than 64 MiB", "split the file"));
+        return Err(DecodeError {
+            line: 1,
+            message: "the file is larger than 64 MiB",
+            hint: "split the file",
+        });
     }
     let text = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] => decode_utf8(rest)?,
+        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         // The first character of YAML and JSON is ASCII, so one half of it is zero.
-        [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
+        [1..=255, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, 1..=255, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
+        _ => decode_utf8(bytes)?,
     };
-    Ok(unix_lines(text))
+    Ok(normalize_line_ends(text))
 }
 
 /// Replaces the line ends of Windows and old Macs, so that all later steps count the same lines.
-pub(super) fn unix_lines(text: String) -> String {
+pub(super) fn normalize_line_ends(text: String) -> String {
     if text.contains('\r') {
         text.replace("\r\n", "\n").replace('\r', "\n")
     } else {
@@ -32,31 +40,31 @@ pub(super) fn unix_lines(text: String) -> String {
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
+fn decode_utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     std::str::from_utf8(bytes)
         .map(str::to_owned)
         .map_err(|error| {
             let before = &bytes[..error.valid_up_to()];
             let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
             let line = u32::try_from(line).unwrap_or(u32::MAX);
-            (
+            DecodeError {
                 line,
-                "the file is not UTF-8 text",
-                "save the file with the encoding UTF-8",
-            )
+                message: "the file is not UTF-8 text",
+                hint: "save the file with the encoding UTF-8",
+            }
         })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
+    let (pairs, remainder) = bytes.as_chunks::<2>();
     let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>());
     match text {
-        Ok(text) if odd.is_empty() => Ok(text),
-        _ => Err((
-            1,
-            "the file is damaged UTF-16 text",
-            "save the file with the encoding UTF-8",
-        )),
+        Ok(text) if remainder.is_empty() => Ok(text),
+        _ => Err(DecodeError {
+            line: 1,
+            message: "the file is damaged UTF-16 text",
+            hint: "save the file with the encoding UTF-8",
+        }),
     }
 }
 
@@ -87,8 +95,8 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_are_rejected_with_their_line() {
-        assert_eq!(decode(b"a: 1\nb: \xe9\n").unwrap_err().0, 2);
-        assert_eq!(decode(b"\xff\xfea").unwrap_err().0, 1);
-        assert_eq!(decode(b"\xff\xfe\x00\xd8").unwrap_err().0, 1);
+        assert_eq!(decode(b"a: 1\nb: \xe9\n").unwrap_err().line, 2);
+        assert_eq!(decode(b"\xff\xfea").unwrap_err().line, 1);
+        assert_eq!(decode(b"\xff\xfe\x00\xd8").unwrap_err().line, 1);
     }
 }

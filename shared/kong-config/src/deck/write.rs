@@ -1,4 +1,5 @@
-//! Writes a decK file that people like to read and that changes little from one version to the next.
+//! Writes entries as a decK file. Entries and keys are sorted, so that diffs between exports stay
+//! small. [`crate::declarative`] uses the same YAML writer for the entries that it inserts.
 
 mod quote;
 
@@ -7,7 +8,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
-use self::quote::{block, needs_escape, quoted};
+use self::quote::{format_block_scalar, needs_escape, quote_if_needed};
 use crate::Entry;
 
 /// Longer keys need YAML's explicit form `? key`.
@@ -20,27 +21,27 @@ pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
     let mut out = String::from("_format_version: \"3.0\"\n");
     if !select_tags.is_empty() {
         let info = Map::from_iter([("select_tags".to_owned(), json!(select_tags))]);
-        field(&mut out, 0, "_info", &Value::Object(info));
+        write_field(&mut out, 0, "_info", &Value::Object(info));
     }
     let mut entries: Vec<&Entry> = entries.iter().collect();
     entries.sort_by_key(|entry| (&entry.name, &entry.scope, &entry.instance_name, &entry.id));
     let plugins = entries
         .into_iter()
-        .map(|entry| Value::Object(row(entry, select_tags)))
+        .map(|entry| Value::Object(to_fields(entry, select_tags)))
         .collect();
-    field(&mut out, 0, "plugins", &Value::Array(plugins));
+    write_field(&mut out, 0, "plugins", &Value::Array(plugins));
     out
 }
 
 /// Elements of a list whose dashes have this indentation.
-pub(crate) fn entries_at(indent: usize, elements: &[Value]) -> String {
+pub(crate) fn format_block_list(indent: usize, elements: &[Value]) -> String {
     let mut out = " ".repeat(indent);
-    list(&mut out, indent, elements);
+    write_list(&mut out, indent, elements);
     out
 }
 
 /// A value in one line that is both JSON and YAML.
-pub(crate) fn in_brackets(value: &Value) -> String {
+pub(crate) fn format_flow(value: &Value) -> String {
     let escaped = |c: char| {
         if needs_escape(c) {
             format!("\\u{:04x}", u32::from(c))
@@ -52,12 +53,13 @@ pub(crate) fn in_brackets(value: &Value) -> String {
 }
 
 /// An entry as decK and Kong's declarative configurations write it.
+// RENAME: to_plugin_fields
 pub fn plugin(entry: &Entry) -> Map<String, Value> {
-    row(entry, &BTreeSet::new())
+    to_fields(entry, &BTreeSet::new())
 }
 
 /// The fields in the order in which people write them; what has its default is left out.
-fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
+fn to_fields(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
     let text = |text: &Option<String>| text.clone().map(Value::String);
     let tags: Vec<&String> = entry.tags.difference(select_tags).collect();
     let config = Some(entry.config.unpack()).filter(|config| !config.is_empty());
@@ -89,57 +91,56 @@ fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
 }
 
 /// Writes `key: value`. The cursor is where the key belongs, after the indentation.
-fn field(out: &mut String, indent: usize, key: &str, value: &Value) {
+fn write_field(out: &mut String, indent: usize, key: &str, value: &Value) {
     if key.len() > MAX_KEY {
-        let _ = write!(out, "? {}\n{:indent$}:", quoted(key), "");
+        let _ = write!(out, "? {}\n{:indent$}:", quote_if_needed(key), "");
     } else {
-        let _ = write!(out, "{}:", quoted(key));
+        let _ = write!(out, "{}:", quote_if_needed(key));
     }
     match value {
         Value::Object(map) if !map.is_empty() => {
             let _ = write!(out, "\n{:width$}", "", width = indent + 2);
-            fields(out, indent + 2, map);
+            write_map(out, indent + 2, map);
         }
         Value::Array(elements) if !elements.is_empty() => {
             let _ = write!(out, "\n{:indent$}", "");
-            list(out, indent, elements);
+            write_list(out, indent, elements);
         }
         other => {
             out.push(' ');
-            scalar(out, indent, other);
+            write_scalar(out, indent, other);
         }
     }
 }
 
-fn fields(out: &mut String, indent: usize, map: &Map<String, Value>) {
+fn write_map(out: &mut String, indent: usize, map: &Map<String, Value>) {
     for (index, (key, value)) in map.iter().enumerate() {
         if index > 0 {
             let _ = write!(out, "{:indent$}", "");
         }
-        field(out, indent, key, value);
+        write_field(out, indent, key, value);
     }
 }
 
-fn list(out: &mut String, indent: usize, elements: &[Value]) {
+fn write_list(out: &mut String, indent: usize, elements: &[Value]) {
     for (index, element) in elements.iter().enumerate() {
         if index > 0 {
             let _ = write!(out, "{:indent$}", "");
         }
         out.push_str("- ");
         match element {
-            Value::Object(map) if !map.is_empty() => fields(out, indent + 2, map),
-            Value::Array(elements) if !elements.is_empty() => list(out, indent + 2, elements),
-            other => scalar(out, indent, other),
+            Value::Object(map) if !map.is_empty() => write_map(out, indent + 2, map),
+            Value::Array(elements) if !elements.is_empty() => write_list(out, indent + 2, elements),
+            other => write_scalar(out, indent, other),
         }
     }
 }
 
 /// Writes a value without children, and the line end. `indent` is that of the key or dash before it.
-fn scalar(out: &mut String, indent: usize, value: &Value) {
+fn write_scalar(out: &mut String, indent: usize, value: &Value) {
     *out += &match value {
-        Value::String(text) => {
-            block(text, indent + 2).unwrap_or_else(|| format!("{}\n", quoted(text)))
-        }
+        Value::String(text) => format_block_scalar(text, indent + 2)
+            .unwrap_or_else(|| format!("{}\n", quote_if_needed(text))),
         other => format!("{other}\n"),
     };
 }

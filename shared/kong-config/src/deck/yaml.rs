@@ -1,4 +1,7 @@
-//! From text to values: reads YAML, and with it JSON, within limits.
+//! Parses YAML, and with it JSON, into a tree of [`Node`]s.
+//!
+//! The parser emits events. The [`Loader`] keeps a stack of the lists and maps that have begun, and
+//! adds each complete value to the innermost one. A [`Budget`] limits the size of the result.
 
 mod anchors;
 mod map;
@@ -6,11 +9,11 @@ pub(crate) mod reason;
 
 use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
 
-pub(crate) use self::anchors::Anchors;
+pub(crate) use self::anchors::{Anchors, NO_ANCHOR};
 use self::map::Map;
 use super::budget::Budget;
 use super::node::{Kind, Node};
-use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, stop};
+use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, fail};
 use super::template::ExpandedText;
 
 /// Deeper values are rejected, because servers that receive them as JSON stop at 128 levels.
@@ -36,7 +39,7 @@ pub(super) fn parse(
     problems: &mut DeckProblems,
 ) -> Option<Node> {
     let mut loader = Loader {
-        open: Vec::new(),
+        stack: Vec::new(),
         anchors: Anchors::new(Node::size),
         root: None,
         budget,
@@ -48,27 +51,26 @@ pub(super) fn parse(
                     file,
                     line: text.line(span.start.line()),
                 };
-                (at, loader.event(event, at, problems))
+                (at, loader.handle_event(event, at, problems))
             }
             Err(error) => {
-                let invisible = reason::no_break_space(&text.text);
+                let no_break_line = reason::find_no_break_space(&text.text);
                 let at = FileLine {
                     file,
-                    line: text.line(invisible.unwrap_or(error.marker().line())),
+                    line: text.line(no_break_line.unwrap_or(error.marker().line())),
                 };
-                let reason = match invisible {
-                    Some(_) => stop(
+                let reason = match no_break_line {
+                    Some(_) => fail(
                         "a no-break space is used instead of a space",
                         "delete it and type a space",
                     ),
-                    None => Err(reason::of(error.kind())),
+                    None => Err(reason::explain(error.kind())),
                 };
                 (at, reason)
             }
         };
-        if let Err((message, hint)) = result {
-            let value = text.has_value(at.line);
-            let hint = if value {
+        if let Err(FatalError { message, hint }) = result {
+            let hint = if text.has_expression(at.line) {
                 "put the expression ${{ … }} in single quotes"
             } else {
                 hint
@@ -81,20 +83,26 @@ pub(super) fn parse(
 }
 
 /// A list or map whose end has not been read.
-enum Open {
+struct OpenCollection {
+    at: FileLine,
+    anchor: usize,
+    contents: Contents,
+}
+
+enum Contents {
     List(Vec<Node>),
     Map(Map),
 }
 
 struct Loader<'a> {
-    open: Vec<(FileLine, usize, Open)>,
+    stack: Vec<OpenCollection>,
     anchors: Anchors<Node>,
     root: Option<Node>,
     budget: &'a mut Budget,
 }
 
 impl Loader<'_> {
-    fn event(
+    fn handle_event(
         &mut self,
         event: Event,
         at: FileLine,
@@ -108,59 +116,66 @@ impl Loader<'_> {
                 tag,
                 ..
             } => {
-                self.budget.read_one()?;
-                let kind = match (tag.as_deref().map(Tag::core_suffix), style) {
-                    (None, ScalarStyle::Plain { implicit: true, .. }) => Kind::Plain(String::new()),
-                    (None, ScalarStyle::Plain { .. }) => Kind::Plain(value.into_owned()),
-                    (None | Some(Some("str")), _) => Kind::Text(value.into_owned()),
-                    (Some(Some("int" | "float" | "bool" | "null")), _) => {
-                        Kind::Plain(value.into_owned())
-                    }
-                    (Some(_), _) => return unknown_tag(),
-                };
+                self.budget.charge_value()?;
+                let kind = scalar_kind(value.into_owned(), style, tag.as_deref())?;
                 self.add(Node { at, kind }, anchor_id, problems)
             }
-            Event::SequenceStart { anchor_id, tag, .. } => {
-                self.start(at, anchor_id, tag.as_deref(), "seq", Open::List(Vec::new()))
-            }
-            Event::MappingStart { anchor_id, tag, .. } => self.start(
+            Event::SequenceStart { anchor_id, tag, .. } => self.open_collection(
+                at,
+                anchor_id,
+                tag.as_deref(),
+                "seq",
+                Contents::List(Vec::new()),
+            ),
+            Event::MappingStart { anchor_id, tag, .. } => self.open_collection(
                 at,
                 anchor_id,
                 tag.as_deref(),
                 "map",
-                Open::Map(Map::default()),
+                Contents::Map(Map::default()),
             ),
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some((at, anchor, open)) = self.open.pop() else {
+                let Some(OpenCollection {
+                    at,
+                    anchor,
+                    contents,
+                }) = self.stack.pop()
+                else {
                     return Ok(());
                 };
-                let kind = match open {
-                    Open::List(elements) => Kind::List(elements),
-                    Open::Map(map) => Kind::Map(map.close(self.budget, problems)?),
+                let kind = match contents {
+                    Contents::List(elements) => Kind::List(elements),
+                    Contents::Map(map) => Kind::Map(map.close(self.budget, problems)?),
                 };
                 self.add(Node { at, kind }, anchor, problems)
             }
             Event::Alias { anchor_id, .. } => {
-                let node = self.anchors.copy(anchor_id, self.open.len(), self.budget)?;
-                self.add(Node { at, ..node }, 0, problems)
+                let node = self
+                    .anchors
+                    .expand(anchor_id, self.stack.len(), self.budget)?;
+                self.add(Node { at, ..node }, NO_ANCHOR, problems)
             }
             _ => Ok(()),
         }
     }
 
-    fn start(
+    fn open_collection(
         &mut self,
         at: FileLine,
         anchor: usize,
         tag: Option<&Tag>,
-        expected: &str,
-        open: Open,
+        expected_tag: &str,
+        contents: Contents,
     ) -> Result<(), FatalError> {
-        if tag.is_some_and(|tag| tag.core_suffix() != Some(expected)) {
+        if tag.is_some_and(|tag| tag.core_suffix() != Some(expected_tag)) {
             return unknown_tag();
         }
-        self.budget.read_one()?;
-        self.open.push((at, anchor, open));
+        self.budget.charge_value()?;
+        self.stack.push(OpenCollection {
+            at,
+            anchor,
+            contents,
+        });
         Ok(())
     }
 
@@ -172,13 +187,13 @@ impl Loader<'_> {
         problems: &mut DeckProblems,
     ) -> Result<(), FatalError> {
         self.anchors.define(anchor, &node, self.budget)?;
-        match self.open.last_mut() {
-            Some((_, _, Open::List(elements))) => elements.push(node),
-            Some((_, _, Open::Map(map))) => map.add(node, problems)?,
+        match self.stack.last_mut().map(|parent| &mut parent.contents) {
+            Some(Contents::List(elements)) => elements.push(node),
+            Some(Contents::Map(map)) => map.add(node, problems)?,
             // An empty document at the end does no harm: people close files with `---`.
             None if self.root.is_some() && node.is_missing() => {}
             None if self.root.is_some() => {
-                return stop(
+                return fail(
                     "the file has a second document, which decK ignores",
                     "put it in a file of its own",
                 );
@@ -189,8 +204,25 @@ impl Loader<'_> {
     }
 }
 
+/// A tag such as `!!str` decides whether a scalar is text; without one, its quotes do.
+fn scalar_kind(text: String, style: ScalarStyle, tag: Option<&Tag>) -> Result<Kind, FatalError> {
+    if let Some(tag) = tag {
+        return match tag.core_suffix() {
+            Some("str") => Ok(Kind::Text(text)),
+            Some("int" | "float" | "bool" | "null") => Ok(Kind::Plain(text)),
+            _ => unknown_tag(),
+        };
+    }
+    Ok(match style {
+        // The value was left out.
+        ScalarStyle::Plain { implicit: true, .. } => Kind::Plain(String::new()),
+        ScalarStyle::Plain { .. } => Kind::Plain(text),
+        _ => Kind::Text(text),
+    })
+}
+
 fn unknown_tag<T>() -> Result<T, FatalError> {
-    stop(
+    fail(
         "a value has a tag (`!…`) that neither decK nor Kong knows",
         "remove the tag, or put the value in quotes",
     )

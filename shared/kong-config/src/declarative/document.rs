@@ -8,10 +8,10 @@ use granit_parser::{Event, Marker, ScalarStyle, StructureStyle, Tag};
 use serde_json::{Map, Value};
 
 use super::DeclarativeError;
-use crate::deck::budget::{Budget, weight};
+use crate::deck::budget::{Budget, Size};
 use crate::deck::problem::FatalError;
-use crate::deck::scalar::{Meaning, meaning};
-use crate::deck::yaml::{Anchors, parser, reason};
+use crate::deck::scalar::{Meaning, interpret_scalar};
+use crate::deck::yaml::{Anchors, NO_ANCHOR, parser, reason};
 
 /// The way from the top of a file to an entity: the key of each list and the position in it.
 pub(super) type Path = Vec<(String, usize)>;
@@ -32,6 +32,16 @@ pub(super) struct Layout {
     pub children: Vec<Layout>,
 }
 
+impl Layout {
+    fn new(range: Range<usize>, form: Form) -> Self {
+        Self {
+            range,
+            form,
+            children: Vec::new(),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Form {
     #[default]
@@ -45,26 +55,29 @@ pub(super) enum Form {
 
 impl<'a> Document<'a> {
     pub fn parse(text: &'a str) -> Result<Self, DeclarativeError> {
+        // The parser gets the text without a byte order mark, but offsets refer to the whole text.
         let body = text.strip_prefix('\u{feff}').unwrap_or(text);
         let offset =
             |marker: Marker| text.len() - body.len() + marker.byte_offset().unwrap_or_default();
-        let refusal = |line, (message, hint): FatalError| DeclarativeError {
+        let to_error = |line, FatalError { message, hint }| DeclarativeError {
             line,
             message,
             hint,
         };
         let mut loader = Loader {
             text,
-            open: Vec::new(),
+            stack: Vec::new(),
             anchors: Anchors::new(size),
             budget: Budget::new(),
         };
 
         for event in parser(body) {
-            let (event, span) =
-                event.map_err(|e| refusal(e.marker().line(), reason::of(e.kind())))?;
-            let root = loader.event(event, offset(span.start)..offset(span.end));
-            if let Some((value, layout)) = root.map_err(|stop| refusal(span.start.line(), stop))? {
+            let (event, span) = event
+                .map_err(|error| to_error(error.marker().line(), reason::explain(error.kind())))?;
+            let root = loader.handle_event(event, offset(span.start)..offset(span.end));
+            if let Some((value, layout)) =
+                root.map_err(|error| to_error(span.start.line(), error))?
+            {
                 return Ok(Self {
                     text,
                     value,
@@ -87,7 +100,8 @@ impl<'a> Document<'a> {
             .rfind(|[key, _]| self.text[key.range.clone()].trim_matches(['"', '\'']) == name)
     }
 
-    /// The entity at `path`. The error is the place that takes it from an anchor.
+    /// The layout of the entity at `path`. If the entity comes from an alias or merge key, it has no
+    /// text of its own, and the error is the place that refers to it.
     pub fn entity(&self, path: &[(String, usize)]) -> Result<&Layout, &Layout> {
         path.iter().try_fold(&self.layout, |map, (kind, position)| {
             let [_, list] = self.field(map, kind).ok_or(map)?;
@@ -95,7 +109,7 @@ impl<'a> Document<'a> {
         })
     }
 
-    pub fn refusal(
+    pub fn error_at(
         &self,
         at: &Layout,
         message: impl Into<String>,
@@ -110,7 +124,7 @@ impl<'a> Document<'a> {
 }
 
 /// A list or map whose end has not been read.
-struct Open {
+struct OpenCollection {
     anchor: usize,
     layout: Layout,
     values: Vec<Value>,
@@ -118,19 +132,19 @@ struct Open {
 
 struct Loader<'a> {
     text: &'a str,
-    open: Vec<Open>,
+    stack: Vec<OpenCollection>,
     anchors: Anchors<Value>,
     budget: Budget,
 }
 
 impl Loader<'_> {
     /// Returns the document once it is complete.
-    fn event(
+    fn handle_event(
         &mut self,
         event: Event,
         range: Range<usize>,
     ) -> Result<Option<(Value, Layout)>, FatalError> {
-        let (value, layout, anchor) = match event {
+        match event {
             Event::Scalar {
                 value,
                 style,
@@ -138,29 +152,14 @@ impl Loader<'_> {
                 tag,
                 ..
             } => {
-                let (value, range) = self.scalar(&value, style, tag.as_deref(), range);
-                (
-                    value,
-                    Layout {
-                        range,
-                        ..Layout::default()
-                    },
-                    anchor_id,
-                )
+                let (value, range) = self.read_scalar(&value, style, tag.as_deref(), range);
+                self.add_value(value, Layout::new(range, Form::Scalar), anchor_id)
             }
             Event::Alias { anchor_id, .. } => {
                 let value = self
                     .anchors
-                    .copy(anchor_id, self.open.len(), &mut self.budget)?;
-                (
-                    value,
-                    Layout {
-                        range,
-                        form: Form::Alias,
-                        children: Vec::new(),
-                    },
-                    0,
-                )
+                    .expand(anchor_id, self.stack.len(), &mut self.budget)?;
+                self.add_value(value, Layout::new(range, Form::Alias), NO_ANCHOR)
             }
             Event::SequenceStart {
                 style, anchor_id, ..
@@ -173,76 +172,78 @@ impl Loader<'_> {
                 } else {
                     Form::Block
                 };
-                let layout = Layout {
-                    range,
-                    form,
-                    children: Vec::new(),
-                };
-                self.open.push(Open {
+                self.stack.push(OpenCollection {
                     anchor: anchor_id,
-                    layout,
+                    layout: Layout::new(range, form),
                     values: Vec::new(),
                 });
-                return Ok(None);
+                Ok(None)
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some(Open {
-                    anchor,
-                    mut layout,
-                    values,
-                }) = self.open.pop()
-                else {
+                let Some(mut collection) = self.stack.pop() else {
                     return Ok(None);
                 };
-                let is_list = matches!(event, Event::SequenceEnd { .. });
-                // A single pair in a list needs no brackets: `[name: cors]`.
-                let has_bracket = layout.form == Form::Flow
-                    && self.text[layout.range.start..].starts_with(['[', '{']);
-                let last = layout.children.last().filter(|_| !has_bracket);
-                layout.range.end = last.map_or(range.start + 1, |last| last.range.end);
-                (
-                    if is_list {
-                        values.into()
-                    } else {
-                        map(values).into()
-                    },
-                    layout,
-                    anchor,
-                )
+                collection.layout.range.end = self.find_end(&collection.layout, range.start);
+                let value = match event {
+                    Event::SequenceEnd { .. } => Value::Array(collection.values),
+                    _ => Value::Object(build_map(collection.values)),
+                };
+                self.add_value(value, collection.layout, collection.anchor)
             }
-            _ => return Ok(None),
-        };
+            _ => Ok(None),
+        }
+    }
 
+    /// A list or map ends after its closing bracket, or else with its last child.
+    fn find_end(&self, layout: &Layout, end_event_offset: usize) -> usize {
+        // A single pair in a list needs no brackets: `[name: cors]`.
+        let has_bracket =
+            layout.form == Form::Flow && self.text[layout.range.start..].starts_with(['[', '{']);
+        match layout.children.last() {
+            Some(last) if !has_bracket => last.range.end,
+            _ => end_event_offset + 1,
+        }
+    }
+
+    /// Adds a complete value to its parent. Returns it instead if it is the root.
+    fn add_value(
+        &mut self,
+        value: Value,
+        layout: Layout,
+        anchor: usize,
+    ) -> Result<Option<(Value, Layout)>, FatalError> {
         self.anchors.define(anchor, &value, &mut self.budget)?;
-        let Some(around) = self.open.last_mut() else {
+        let Some(parent) = self.stack.last_mut() else {
             return Ok(Some((value, layout)));
         };
-        around.values.push(value);
-        around.layout.children.push(layout);
+        parent.values.push(value);
+        parent.layout.children.push(layout);
         Ok(None)
     }
 
-    fn scalar(
+    /// Returns a scalar's value, and its range without trailing white space.
+    fn read_scalar(
         &self,
         text: &str,
         style: ScalarStyle,
         tag: Option<&Tag>,
         range: Range<usize>,
     ) -> (Value, Range<usize>) {
-        let before = self
-            .open
+        let previous_sibling = self
+            .stack
             .last()
-            .and_then(|open| open.layout.children.last());
-        let before = before.map_or(range.start, |before| before.range.end);
+            .and_then(|parent| parent.layout.children.last());
+        let previous_end = previous_sibling.map_or(range.start, |sibling| sibling.range.end);
         let end = self.text[..range.end]
             .trim_end_matches([' ', '\t', '\r', '\n'])
             .len();
         let range = range.start.min(end)..end;
 
         match style {
-            ScalarStyle::Plain { implicit: true, .. } => (Value::Null, before..before),
+            // A value that is left out gets an empty range right after its key.
+            ScalarStyle::Plain { implicit: true, .. } => (Value::Null, previous_end..previous_end),
             ScalarStyle::Plain { .. } if tag.and_then(Tag::core_suffix) != Some("str") => {
-                (plain(text), range)
+                (parse_unquoted(text), range)
             }
             _ => (text.into(), range),
         }
@@ -250,14 +251,15 @@ impl Loader<'_> {
 }
 
 /// The value of text without quotes.
-pub(super) fn plain(text: &str) -> Value {
-    match meaning(text) {
+pub(super) fn parse_unquoted(text: &str) -> Value {
+    match interpret_scalar(text) {
         Meaning::Plain(value) => value,
         Meaning::Ambiguous(_) => text.into(),
     }
 }
 
-fn map(keys_and_values: Vec<Value>) -> Map<String, Value> {
+/// Builds a map from alternating keys and values, and applies merge keys.
+fn build_map(keys_and_values: Vec<Value>) -> Map<String, Value> {
     let mut map = Map::new();
     let mut rest = keys_and_values.into_iter();
     while let (Some(key), Some(value)) = (rest.next(), rest.next()) {
@@ -278,18 +280,15 @@ fn map(keys_and_values: Vec<Value>) -> Map<String, Value> {
     map
 }
 
-/// What a copy costs, and how deep it is nested.
-fn size(value: &Value) -> (usize, usize) {
-    let add = |(values, depth): (usize, usize), (key, inner): (&str, &Value)| {
-        let (more, below) = size(inner);
-        (values + weight(key.len()) + more, depth.max(below + 1))
-    };
+fn size(value: &Value) -> Size {
     match value {
-        Value::Array(list) => list.iter().map(|inner| ("", inner)).fold((1, 1), add),
-        Value::Object(map) => map
-            .iter()
-            .map(|(key, inner)| (key.as_str(), inner))
-            .fold((1, 1), add),
-        other => (1 + weight(other.as_str().map_or(0, str::len)), 1),
+        Value::Array(list) => list.iter().fold(Size::EMPTY, |total, element| {
+            total.with_child("", size(element))
+        }),
+        Value::Object(map) => map.iter().fold(Size::EMPTY, |total, (key, value)| {
+            total.with_child(key, size(value))
+        }),
+        Value::String(text) => Size::of_text(text),
+        _ => Size::EMPTY,
     }
 }

@@ -1,4 +1,12 @@
 //! Changes plugin configurations in a declarative file, and proves that nothing else changes.
+//!
+//! An *entry* is a configuration that kctl wants; a *row* is an element of a `plugins` list in the
+//! file. [`Edit::apply`] has three steps:
+//!
+//! 1. Plan which rows to replace, remove and add.
+//! 2. Make each change twice: as a patch of the text, and in a copy of the parsed values.
+//! 3. Parse the patched text, and accept it only if it equals that copy. YAML anchors and text
+//!    blocks can make a local patch change other values; such an edit fails.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -23,7 +31,7 @@ use crate::scope::ScopeKind;
 pub struct Edit {
     /// Each takes the place of the entry with its plugin and scope, or is added.
     pub put: Vec<Entry>,
-    /// Ids in `put` that are new. They take the place of no entry of the owner.
+    /// Ids in `put` that are new. They must not replace a row that the file's owner wrote.
     pub created: BTreeSet<String>,
     /// Ids of configurations to delete.
     pub delete: BTreeSet<String>,
@@ -35,7 +43,7 @@ pub struct Edit {
 
 /// Changes of lists `plugins`, by the entity that has the list.
 #[derive(Default)]
-struct Steps {
+struct Plan {
     /// By position; `None` removes an entry.
     replaced: BTreeMap<Path, BTreeMap<usize, Option<Value>>>,
     added: BTreeMap<Path, Vec<Value>>,
@@ -50,63 +58,67 @@ impl Edit {
     /// # Errors
     /// The file cannot be read, or cannot be edited without changing something else.
     pub fn apply(&self, text: &str) -> Result<String, DeclarativeError> {
-        let before = Document::parse(text)?;
-        if !before.value.is_object() {
+        let original = Document::parse(text)?;
+        if !original.value.is_object() {
             let hint = "begin it with _format_version: \"3.0\"";
-            return Err(before.refusal(
-                &before.layout,
+            return Err(original.error_at(
+                &original.layout,
                 "the file is no declarative configuration",
                 hint,
             ));
         }
 
-        let Steps { replaced, added } = self.steps(&before)?;
-        let text = all_or_culprit(&before, &replaced, |lists| replace(&before, lists))?;
+        let Plan { replaced, added } = self.plan(&original)?;
+        let text = change_lists(&original, &replaced, |lists| replace_rows(&original, lists))?;
         if added.is_empty() {
             return Ok(text);
         }
-        let between = Document::parse(&text)?;
-        all_or_culprit(&before, &added, |lists| {
-            add(&between, lists, Side::Back).or_else(|| add(&between, lists, Side::Front))
+
+        // Replacing has moved the offsets. Errors still name the lines of the original text.
+        let after_replacing = Document::parse(&text)?;
+        change_lists(&original, &added, |lists| {
+            add_rows(&after_replacing, lists, Side::Back)
+                .or_else(|| add_rows(&after_replacing, lists, Side::Front))
         })
     }
 
     /// The differences between the edited file and the running Kong that this edit does not ask for.
+    // RENAME: drop_planned_differences
     pub fn unplanned(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
-        let named: BTreeSet<_> = self
+        let edited_ids: BTreeSet<_> = self
             .put
             .iter()
             .flat_map(|entry| &entry.id)
             .chain(&self.delete)
             .collect();
-        let removed: BTreeSet<_> = self.withdraw.values().collect();
+        let withdrawn_plugins: BTreeSet<_> = self.withdraw.values().collect();
         differences.retain(|difference| {
             let Some(plugin) = &difference.plugin else {
                 return true;
             };
             let is_removed =
-                difference.how == DifferenceKind::OnlyRunning && removed.contains(plugin);
-            !is_removed && difference.id.as_ref().is_none_or(|id| !named.contains(id))
+                difference.how == DifferenceKind::OnlyRunning && withdrawn_plugins.contains(plugin);
+            !is_removed
+                && difference
+                    .id
+                    .as_ref()
+                    .is_none_or(|id| !edited_ids.contains(id))
         });
         differences
     }
 
-    fn steps(&self, document: &Document) -> Result<Steps, DeclarativeError> {
+    fn plan(&self, document: &Document) -> Result<Plan, DeclarativeError> {
         let entities = Entities::new(&document.value);
-        let mut steps = Steps::default();
-        let put: BTreeSet<_> = self.put.iter().flat_map(|entry| &entry.id).collect();
-        let goes = |row: &Entity| {
-            row.id.as_ref().is_some_and(|id| {
-                put.contains(id)
-                    || self.delete.contains(id)
-                    || self.withdraw.contains_key(id) && has_tag(row.fields)
-            })
-        };
-        let mut gone: BTreeSet<&Path> = entities
+        let mut plan = Plan::default();
+
+        // These rows are removed at the end, unless an entry takes their place.
+        let put_ids: BTreeSet<_> = self.put.iter().flat_map(|entry| &entry.id).collect();
+        let mut obsolete_rows: BTreeSet<&Path> = entities
             .plugins()
-            .filter(|row| goes(row))
+            .filter(|row| self.is_obsolete(row, &put_ids))
             .map(|row| &row.path)
             .collect();
+
         let mut by_scope: HashMap<_, Vec<&Entity>> = HashMap::new();
         for row in entities.plugins() {
             by_scope
@@ -117,16 +129,21 @@ impl Edit {
 
         for entry in &self.put {
             let subject = entry.scope.subject(&entry.name);
-            let parents = parents(document, &entities, entry)?;
-            let same = by_scope.get(&(Some(&entry.name), parents.clone()));
-            let former = same.and_then(|rows| {
+            let parents = find_parents(document, &entities, entry)?;
+            let same_scope = by_scope.get(&(Some(&entry.name), parents.clone()));
+            // Among several rows, prefer the one with the entry's id, then an obsolete one.
+            let old_row = same_scope.and_then(|rows| {
                 rows.iter()
-                    .min_by_key(|row| (row.id != entry.id, !goes(row)))
+                    .min_by_key(|row| (row.id != entry.id, !self.is_obsolete(row, &put_ids)))
             });
-            if let Some(theirs) = former.filter(|row| !self.may_replace(entry, row)) {
+            if let Some(foreign_row) = old_row.filter(|row| !self.may_replace(entry, row)) {
                 let message = format!("the file already has {subject}, which kctl does not manage");
                 let hint = "remove it there, or reload Kong and take it over with --adopt";
-                return Err(document.refusal(nearest(document, &theirs.path), message, hint));
+                return Err(document.error_at(
+                    nearest_layout(document, &foreign_row.path),
+                    message,
+                    hint,
+                ));
             }
 
             // Only nesting can attach a plugin to an entity without a name and an id.
@@ -134,35 +151,48 @@ impl Edit {
                 .values()
                 .copied()
                 .find(|parent| entities.all[*parent].id.is_none());
-            let around = former.map_or(nameless, |row| row.around);
-            let new = finish(
-                row(entry, &entities, &parents, around),
+            let nested_in = old_row.map_or(nameless, |row| row.nested_in);
+            let new_row = finish_row(
+                build_row(entry, &entities, &parents, nested_in),
                 self.schemas.get(&entry.name),
             );
-            if let Some(former) = former {
-                gone.remove(&former.path);
-                if new.as_object() != Some(former.fields) {
-                    steps.replace(&former.path, Some(new));
+
+            if let Some(old_row) = old_row {
+                obsolete_rows.remove(&old_row.path);
+                if new_row.as_object() != Some(old_row.fields) {
+                    plan.replace(&old_row.path, Some(new_row));
                 }
             } else {
-                let path = around
-                    .map(|around| entities.all[around].path.clone())
+                let path = nested_in
+                    .map(|nested_in| entities.all[nested_in].path.clone())
                     .unwrap_or_default();
-                steps.added.entry(path).or_default().push(new);
+                plan.added.entry(path).or_default().push(new_row);
             }
         }
 
-        gone.into_iter().for_each(|path| steps.replace(path, None));
-        Ok(steps)
+        for path in obsolete_rows {
+            plan.replace(path, None);
+        }
+        Ok(plan)
     }
 
+    /// Whether this edit rewrites, deletes or withdraws the row.
+    fn is_obsolete(&self, row: &Entity, put_ids: &BTreeSet<&String>) -> bool {
+        let Some(id) = &row.id else { return false };
+        put_ids.contains(id)
+            || self.delete.contains(id)
+            || (self.withdraw.contains_key(id) && has_tag(row.fields))
+    }
+
+    /// Whether `entry` may overwrite a row of the same plugin and scope.
     fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
-        entry
+        let is_new_entry = entry
             .id
             .as_ref()
-            .is_none_or(|id| !self.created.contains(id))
-            || row.id == entry.id && has_tag(row.fields)
-            || row.id.as_ref().is_some_and(|id| self.delete.contains(id))
+            .is_some_and(|id| self.created.contains(id));
+        let is_written_by_kctl = row.id == entry.id && has_tag(row.fields);
+        let is_being_deleted = row.id.as_ref().is_some_and(|id| self.delete.contains(id));
+        !is_new_entry || is_written_by_kctl || is_being_deleted
     }
 }
 
@@ -176,28 +206,28 @@ pub fn refit(
     schemas: &BTreeMap<String, Schema>,
 ) -> Result<String, DeclarativeError> {
     let document = Document::parse(text)?;
-    let mut steps = Steps::default();
+    let mut plan = Plan::default();
     for row in Entities::new(&document.value).plugins() {
         if row.id.as_ref().is_some_and(|id| ids.contains(id)) && has_tag(row.fields) {
-            let new = finish(
+            let new = finish_row(
                 row.fields.clone(),
                 row.key().and_then(|plugin| schemas.get(plugin)),
             );
             if new.as_object() != Some(row.fields) {
-                steps.replace(&row.path, Some(new));
+                plan.replace(&row.path, Some(new));
             }
         }
     }
-    all_or_culprit(&document, &steps.replaced, |lists| {
-        replace(&document, lists)
+    change_lists(&document, &plan.replaced, |lists| {
+        replace_rows(&document, lists)
     })
 }
 
-impl Steps {
+impl Plan {
     fn replace(&mut self, path: &Path, row: Option<Value>) {
-        if let Some(((_, position), around)) = path.split_last() {
+        if let Some(((_, position), nested_in)) = path.split_last() {
             self.replaced
-                .entry(around.to_vec())
+                .entry(nested_in.to_vec())
                 .or_default()
                 .insert(*position, row);
         }
@@ -205,37 +235,57 @@ impl Steps {
 }
 
 /// The entities of the file that an entry is limited to.
-fn parents<'a>(
+fn find_parents<'a>(
     document: &Document,
     entities: &Entities,
     entry: &Entry,
 ) -> Result<Parents<'a>, DeclarativeError> {
-    let find = |(part, text): (ScopeKind, &str)| {
-        let found = entities
-            .find(part.as_str(), text)
-            .map(|position| (part.as_str(), position));
-        found.ok_or_else(|| {
-            let kind = format!("{}s", part.as_str());
-            let nameless = entities.iter().find(|entity| entity.kind == kind && entity.id.is_none());
-            let message = format!("the file has no {} {text}, which {} is for", part.readable(), entry.name);
-            match nameless {
-                Some(nameless) => {
-                    let hint = "Kong gives an entity without a name a new id at each load, so name it and reload Kong";
-                    document.refusal(nearest(document, &nameless.path), message, hint)
-                }
-                None => document.refusal(&document.layout, message, "add it to the file, or reload Kong"),
-            }
-        })
-    };
-    entry.scope.parts().map(find).collect()
+    let mut parents = Parents::new();
+    for (part, text) in entry.scope.parts() {
+        let Some(position) = entities.find(part.as_str(), text) else {
+            let message = format!(
+                "the file has no {} {text}, which {} is for",
+                part.readable(),
+                entry.name
+            );
+            return Err(missing_parent_error(document, entities, part, message));
+        };
+        parents.insert(part.as_str(), position);
+    }
+    Ok(parents)
 }
 
-/// An entry as it is written inside the entity `around`, or at the top.
-fn row(
+/// Points at a nameless entity of that kind if there is one, because it may be the missing parent.
+fn missing_parent_error(
+    document: &Document,
+    entities: &Entities,
+    part: ScopeKind,
+    message: String,
+) -> DeclarativeError {
+    let kind = format!("{}s", part.as_str());
+    let nameless = entities
+        .iter()
+        .find(|entity| entity.kind == kind && entity.id.is_none());
+    match nameless {
+        Some(nameless) => {
+            let hint = "Kong gives an entity without a name a new id at each load, \
+                        so name it and reload Kong";
+            document.error_at(nearest_layout(document, &nameless.path), message, hint)
+        }
+        None => document.error_at(
+            &document.layout,
+            message,
+            "add it to the file, or reload Kong",
+        ),
+    }
+}
+
+/// An entry as it is written inside the entity `nested_in`, or at the top.
+fn build_row(
     entry: &Entry,
     entities: &Entities,
     parents: &Parents,
-    around: Option<usize>,
+    nested_in: Option<usize>,
 ) -> Map<String, Value> {
     let mut entry = entry.clone();
     entry.tags.insert(TAG.to_owned());
@@ -244,7 +294,7 @@ fn row(
             continue;
         };
         let parent = &entities.all[position];
-        if Some(position) == around {
+        if Some(position) == nested_in {
             entry.scope.set(part, None);
         } else if let Some(reference) = parent.text("id").or(parent.key()) {
             // With the id, the owner can rename the entity.
@@ -255,7 +305,8 @@ fn row(
     plugin(&entry)
 }
 
-fn finish(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
+/// Fits a row to the plugin's schema, and puts its fields in a safe order.
+fn finish_row(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     if let Some(schema) = schema {
         fit_row(schema, &mut row);
     }
@@ -265,44 +316,49 @@ fn finish(mut row: Map<String, Value>, schema: Option<&Schema>) -> Value {
     row.into()
 }
 
-fn replace(
+/// Returns the text with rows replaced or removed; `None` if that cannot be done safely.
+fn replace_rows(
     document: &Document,
     lists: &[(&Path, &BTreeMap<usize, Option<Value>>)],
 ) -> Option<String> {
-    let mut meant = document.value.clone();
+    let mut expected = document.value.clone();
     let mut patches = Vec::new();
     for (path, rows) in lists {
-        patches.extend(document.replace(document.entity(path).ok()?, rows)?);
-        let list = plugins_of(&mut meant, path)?;
-        let former = std::mem::take(list).into_iter().enumerate();
-        list.extend(
-            former.filter_map(|(position, row)| rows.get(&position).cloned().unwrap_or(Some(row))),
-        );
+        patches.extend(document.patch_replacements(document.entity(path).ok()?, rows)?);
+        let list = plugins_of(&mut expected, path)?;
+        for (position, old_row) in std::mem::take(list).into_iter().enumerate() {
+            match rows.get(&position) {
+                Some(replacement) => list.extend(replacement.clone()),
+                None => list.push(old_row),
+            }
+        }
     }
-    proven(document, patches, &meant)
+    patch_and_verify(document, patches, &expected)
 }
 
-fn add(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> Option<String> {
-    let mut meant = document.value.clone();
+/// Returns the text with rows added; `None` if that cannot be done safely.
+fn add_rows(document: &Document, lists: &[(&Path, &Vec<Value>)], side: Side) -> Option<String> {
+    let mut expected = document.value.clone();
     let mut patches = Vec::new();
     // Inner lists first: they can end in the same line as the file.
     for (path, rows) in lists.iter().rev() {
-        patches.extend(document.add(document.entity(path).ok()?, rows, side)?);
-        let list = plugins_of(&mut meant, path)?;
+        patches.extend(document.patch_additions(document.entity(path).ok()?, rows, side)?);
+        let list = plugins_of(&mut expected, path)?;
         let at = if side == Side::Back { list.len() } else { 0 };
         list.splice(at..at, rows.iter().cloned());
     }
-    proven(document, patches, &meant)
+    patch_and_verify(document, patches, &expected)
 }
 
-/// The patched text, if Kong reads exactly `meant` from it. Every change of a file passes this check.
-fn proven(document: &Document, patches: Vec<Patch>, meant: &Value) -> Option<String> {
+/// The patched text, if Kong reads exactly `expected` from it. Every change of a file passes this check.
+fn patch_and_verify(document: &Document, patches: Vec<Patch>, expected: &Value) -> Option<String> {
     let is_json = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
-    let text = document.patched(patches)?;
+    let text = document.apply_patches(patches)?;
     let keeps_format = is_json(&text) || !is_json(document.text);
-    (keeps_format && Document::parse(&text).ok()?.value == *meant).then_some(text)
+    (keeps_format && Document::parse(&text).ok()?.value == *expected).then_some(text)
 }
 
+/// The list `plugins` of the entity at `path`. Creates the list if it is missing.
 fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>> {
     let entity = path.iter().try_fold(root, |map, (kind, position)| {
         map.get_mut(kind)?.get_mut(position)
@@ -318,7 +374,7 @@ fn plugins_of<'a>(root: &'a mut Value, path: &Path) -> Option<&'a mut Vec<Value>
 }
 
 /// Changes all lists, or names the first that cannot be changed.
-fn all_or_culprit<T>(
+fn change_lists<T>(
     document: &Document,
     lists: &BTreeMap<Path, T>,
     change: impl Fn(&[(&Path, &T)]) -> Option<String>,
@@ -328,24 +384,43 @@ fn all_or_culprit<T>(
         return Ok(document.text.to_owned());
     }
 
-    change(&lists).ok_or_else(|| {
-        let ends: Vec<usize> = (0..lists.len() - 1).collect();
-        let (path, _) = lists[ends.partition_point(|end| change(&lists[..=*end]).is_some())];
-        let entity = nearest(document, path);
-        let field = document.field(entity, "plugins").or_else(|| document.field(entity, "<<"));
-        let at = field.map_or(entity, |[key, _]| key);
-        if has_alias(&document.layout) {
-            let message =
-                "these plugins share an anchor with another place, so an edit would change other values too";
-            document.refusal(at, message, "write them out here, without `&`, `*` and `<<`")
-        } else {
-            let message = "an edit of these plugins would change other values too";
-            document.refusal(at, message, "write `plugins` as a list with one entry per line: `- name: cors`")
-        }
-    })
+    if let Some(text) = change(&lists) {
+        return Ok(text);
+    }
+
+    // Bisect for the shortest prefix of the lists that fails. Its last list is the cause.
+    let prefix_ends: Vec<usize> = (0..lists.len() - 1).collect();
+    let first_failure = prefix_ends.partition_point(|end| change(&lists[..=*end]).is_some());
+    let (path, _) = lists[first_failure];
+    Err(unsafe_edit_error(document, path))
 }
 
-fn nearest<'a>(document: &'a Document, path: &Path) -> &'a Layout {
+fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
+    let entity = nearest_layout(document, path);
+    let field = document
+        .field(entity, "plugins")
+        .or_else(|| document.field(entity, "<<"));
+    let at = field.map_or(entity, |[key, _]| key);
+    if has_alias(&document.layout) {
+        let message = "these plugins share an anchor with another place, \
+                       so an edit would change other values too";
+        document.error_at(
+            at,
+            message,
+            "write them out here, without `&`, `*` and `<<`",
+        )
+    } else {
+        let message = "an edit of these plugins would change other values too";
+        document.error_at(
+            at,
+            message,
+            "write `plugins` as a list with one entry per line: `- name: cors`",
+        )
+    }
+}
+
+/// The entity at `path`, or the alias that stands for it.
+fn nearest_layout<'a>(document: &'a Document, path: &Path) -> &'a Layout {
     document.entity(path).unwrap_or_else(|alias| alias)
 }
 

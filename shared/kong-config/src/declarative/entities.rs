@@ -1,4 +1,7 @@
-//! The entities of a declarative configuration in one list, however they are nested and however they refer to each other.
+//! Flattens the entities of a declarative configuration into one list.
+//!
+//! A file can attach a route to its service by nesting or by a reference. Here both become
+//! [`Entity::parents`]. A *position* is an index into the flat list.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,9 +13,9 @@ use crate::entry::Scope;
 use crate::scope::{ScopeKind, by_custom_id};
 
 /// Fields that name an entity, the best first. None of them is secret.
-const NAMES: [&str; 6] = ["prefix", "name", "username", "custom_id", "group", "kid"];
+const NAME_FIELDS: [&str; 6] = ["prefix", "name", "username", "custom_id", "group", "kid"];
 /// Lists of maps that are values of an entity, not entities.
-const VALUES: [&str; 4] = ["sources", "destinations", "filters", "partials"];
+const NON_ENTITY_LISTS: [&str; 4] = ["sources", "destinations", "filters", "partials"];
 
 #[derive(Debug)]
 pub struct Entity<'a> {
@@ -23,7 +26,7 @@ pub struct Entity<'a> {
     pub id: Option<String>,
     pub(super) path: Path,
     /// The position of the entity that it is nested in.
-    pub(super) around: Option<usize>,
+    pub(super) nested_in: Option<usize>,
     /// By field, such as `service`: the positions of the entities that it is nested in or refers to.
     pub(super) parents: BTreeMap<&'a str, usize>,
 }
@@ -48,7 +51,7 @@ impl<'a> Entity<'a> {
     }
 
     pub fn name(&self) -> Option<&'a str> {
-        NAMES.into_iter().find_map(|field| self.text(field))
+        NAME_FIELDS.into_iter().find_map(|field| self.text(field))
     }
 
     /// The name that Kong accepts in a reference.
@@ -65,12 +68,15 @@ impl<'a> Entities<'a> {
             ..Self::default()
         };
         if let Some(root) = root.as_object() {
-            entities.collect(root, &[], None);
+            entities.add_nested(root, &[], None);
         }
 
+        // References can point forward, so resolve them once all entities are known.
         for position in 0..entities.all.len() {
             for (field, value) in entities.all[position].fields {
-                if let Some(parent) = reference(value).and_then(|text| entities.find(field, text)) {
+                if let Some(parent) =
+                    reference_text(value).and_then(|text| entities.find(field, text))
+                {
                     entities.all[position]
                         .parents
                         .entry(field)
@@ -92,20 +98,13 @@ impl<'a> Entities<'a> {
     /// What a plugin is limited to, for people.
     pub fn scope(&self, plugin: &Entity) -> Scope {
         Scope::from_fn(|part| {
-            match plugin
-                .parents
-                .get(part.as_str())
-                .map(|parent| &self.all[*parent])
-            {
-                Some(parent) => Some(
-                    parent
-                        .name()
-                        .or(parent.id.as_deref())
-                        .unwrap_or_default()
-                        .to_owned(),
-                ),
-                None => reference(plugin.fields.get(part.as_str())?).map(str::to_owned),
-            }
+            let Some(&position) = plugin.parents.get(part.as_str()) else {
+                // The file lacks that entity, so show the reference as it is written.
+                return reference_text(plugin.fields.get(part.as_str())?).map(str::to_owned);
+            };
+            let parent = &self.all[position];
+            let name = parent.name().or(parent.id.as_deref());
+            Some(name.unwrap_or_default().to_owned())
         })
     }
 
@@ -115,12 +114,12 @@ impl<'a> Entities<'a> {
         get(text.to_owned()).or_else(|| get(text.to_ascii_lowercase()))
     }
 
-    /// The recursion ends with the depth of the file.
-    fn collect(
+    /// Adds all entities that are nested in `map`. The parser's depth limit bounds the recursion.
+    fn add_nested(
         &mut self,
         map: &'a Map<String, Value>,
         path: &[(String, usize)],
-        around: Option<usize>,
+        nested_in: Option<usize>,
     ) {
         for (kind, list) in map.iter().filter(|(key, value)| holds_entities(key, value)) {
             let rows = list
@@ -130,7 +129,7 @@ impl<'a> Entities<'a> {
                 .filter_map(Value::as_object);
             for (number, fields) in rows.enumerate() {
                 let path = [path, &[(kind.clone(), number)]].concat();
-                let parents = around
+                let parents = nested_in
                     .map(|at| (singular(self.all[at].kind), at))
                     .into_iter()
                     .collect();
@@ -139,25 +138,33 @@ impl<'a> Entities<'a> {
                     fields,
                     id: None,
                     path: path.clone(),
-                    around,
+                    nested_in,
                     parents,
                 };
                 entity.id = self.id_of(&entity);
 
-                let position = self.all.len();
-                let names = [
-                    entity.key().map(str::to_owned),
-                    entity.text("custom_id").map(by_custom_id),
-                ];
-                for name in names.into_iter().flatten().chain(entity.id.clone()) {
-                    self.index.insert((singular(kind), name), position);
-                }
-                self.all.push(entity);
-                self.collect(fields, &path, Some(position));
+                let position = self.insert(entity);
+                self.add_nested(fields, &path, Some(position));
             }
         }
     }
 
+    /// Appends an entity, and indexes it under every text that can refer to it. Returns its position.
+    fn insert(&mut self, entity: Entity<'a>) -> usize {
+        let position = self.all.len();
+        let references = [
+            entity.key().map(str::to_owned),
+            entity.text("custom_id").map(by_custom_id),
+            entity.id.clone(),
+        ];
+        for text in references.into_iter().flatten() {
+            self.index.insert((singular(entity.kind), text), position);
+        }
+        self.all.push(entity);
+        position
+    }
+
+    /// The id that Kong will give the entity, if that is predictable.
     fn id_of(&self, entity: &Entity) -> Option<String> {
         if let Some(id) = entity.text("id") {
             return Some(id.to_ascii_lowercase());
@@ -167,27 +174,28 @@ impl<'a> Entities<'a> {
         }
 
         // Kong derives the id from the references as they are spelt.
-        let mut spelt = Scope::default();
+        let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
             let text = match (
                 entity.fields.get(part.as_str()),
                 entity.parents.get(part.as_str()),
             ) {
                 (Some(value), _) => value.as_str()?,
-                (None, Some(around)) => self.all[*around].id.as_deref()?,
+                (None, Some(nested_in)) => self.all[*nested_in].id.as_deref()?,
                 (None, None) => continue,
             };
-            spelt.set(part, Some(text.to_owned()));
+            written_scope.set(part, Some(text.to_owned()));
         }
-        Some(derived_id(entity.key()?, &spelt, |_| false))
+        Some(derived_id(entity.key()?, &written_scope, |_| false))
     }
 }
 
+/// Whether a field is a list of nested entities.
 pub(super) fn holds_entities(key: &str, value: &Value) -> bool {
     let is_list_of_maps = value
         .as_array()
         .is_some_and(|list| list.iter().any(Value::is_object));
-    is_list_of_maps && !key.starts_with('_') && !VALUES.contains(&key)
+    is_list_of_maps && !key.starts_with('_') && !NON_ENTITY_LISTS.contains(&key)
 }
 
 /// The field by which others refer to an entity of this kind.
@@ -199,8 +207,8 @@ pub(super) fn singular(kind: &str) -> &str {
     }
 }
 
-/// `r1` or `{id: …}`.
-fn reference(value: &Value) -> Option<&str> {
+/// The name or id in a reference, which is written as `r1` or as `{id: …}`.
+fn reference_text(value: &Value) -> Option<&str> {
     ["id", "name", "username"]
         .into_iter()
         .find_map(|key| value.get(key))

@@ -1,4 +1,4 @@
-//! Keeps the whole configuration in kctl's entry of a declarative file, while the release lacks some of its fields.
+//! Preserves configured values in a declarative file while the plugin's release lacks their fields.
 //!
 //! Kong rejects a file with an unknown field, but skips `_ignore`. With the values there, the agent can change release and
 //! configuration in one reload, in both directions, without the control plane.
@@ -10,6 +10,7 @@ use crate::schema::Schema;
 
 const IGNORE: &str = "_ignore";
 /// The key of the whole configuration. A file without this text keeps none.
+// RENAME: WHOLE_CONFIG_KEY
 pub const KEPT: &str = "kctl_whole_config";
 
 pub(super) fn whole_config(row: &Map<String, Value>) -> Option<&Map<String, Value>> {
@@ -25,7 +26,8 @@ pub(super) fn fit_row(schema: &Schema, row: &mut Map<String, Value>) {
         return;
     };
     let mut config = whole.clone();
-    if !fit(schema, &mut config).is_empty() {
+    let dropped_values = fit(schema, &mut config);
+    if !dropped_values.is_empty() {
         row.insert(IGNORE.to_owned(), json!([{ KEPT: whole }]));
     } else if whole_config(row).is_some() {
         row.shift_remove(IGNORE);

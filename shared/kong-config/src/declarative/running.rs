@@ -1,11 +1,15 @@
 //! Compares a declarative file with the configuration that Kong runs, as `GET /config` returns it.
+//!
+//! `written` is an entity of the file, and `loaded` one of the running Kong. They are paired by
+//! their *subject*, a description such as `route pay of service billing`. Before a pair is compared,
+//! the written entity gets Kong's defaults and expansions.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Map, Value};
 
-use super::document::plain;
+use super::document::parse_unquoted;
 use super::entities::{Entities, Entity, holds_entities, singular};
 use super::kept;
 use super::shorthand;
@@ -15,7 +19,7 @@ use crate::schema::Schema;
 use crate::secret::is_vault_reference;
 
 /// Kinds that Kong does not export, or creates itself.
-const INTERNAL: [&str; 5] = [
+const INTERNAL_KINDS: [&str; 5] = [
     "workspaces",
     "parameters",
     "tags",
@@ -23,7 +27,7 @@ const INTERNAL: [&str; 5] = [
     "oauth2_authorization_codes",
 ];
 /// Fields that Kong sets itself.
-const AUTOMATIC: [&str; 6] = [
+const AUTOMATIC_FIELDS: [&str; 6] = [
     "id",
     "created_at",
     "updated_at",
@@ -43,6 +47,7 @@ pub struct Schemas {
 /// An entity that would change if Kong loaded the file. It shows no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
+    // RENAME: kind
     pub how: DifferenceKind,
     /// For people: `route pay of service billing`.
     pub subject: String,
@@ -59,6 +64,17 @@ pub enum DifferenceKind {
     OnlyInFile,
     /// The file has fields that only another release of the plugin can accept.
     ForOtherRelease,
+}
+
+impl Difference {
+    fn new(how: DifferenceKind, subject: &str, entity: &Entity) -> Self {
+        Self {
+            how,
+            subject: subject.to_owned(),
+            id: entity.id.clone(),
+            plugin: plugin_name(entity).map(str::to_owned),
+        }
+    }
 }
 
 impl fmt::Display for Difference {
@@ -78,106 +94,132 @@ impl fmt::Display for Difference {
 }
 
 /// What would change if Kong loaded `file` in place of `running`; losses come first.
+// RENAME: find_differences
 pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
     // Ids cannot pair the entities: many are random, or depend on the spelling.
-    let mut by_subject: BTreeMap<String, [Vec<&Entity>; 2]> = BTreeMap::new();
-    for (side, entities) in [file, running].into_iter().enumerate() {
-        for entity in entities
-            .iter()
-            .filter(|entity| !INTERNAL.contains(&entity.kind))
-        {
-            by_subject.entry(subject(entities, entity)).or_default()[side].push(entity);
-        }
+    let mut groups: BTreeMap<String, SubjectGroup> = BTreeMap::new();
+    for entity in file
+        .iter()
+        .filter(|entity| !INTERNAL_KINDS.contains(&entity.kind))
+    {
+        let group = groups.entry(describe_subject(file, entity)).or_default();
+        group.written.push(entity);
+    }
+    for entity in running
+        .iter()
+        .filter(|entity| !INTERNAL_KINDS.contains(&entity.kind))
+    {
+        let group = groups.entry(describe_subject(running, entity)).or_default();
+        group.loaded.push(entity);
     }
 
-    let compare =
-        |written: &Entity, loaded: &Entity| compare(written, loaded, file.old_format, schemas);
-    let mut found = Vec::new();
-    for (subject, [mut written, mut loaded]) in by_subject {
-        // Entities that leave values to Kong fit several others, so they choose last.
-        written.sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
-        written.retain(|written| {
-            let same = loaded
-                .iter()
-                .position(|loaded| compare(written, loaded).is_none());
-            same.map(|same| loaded.swap_remove(same)).is_none()
-        });
+    let mut differences = Vec::new();
+    for (subject, mut group) in groups {
+        group.remove_equal_pairs(file.old_format, schemas);
 
-        let mut add = |entity: &Entity, how| {
-            let plugin = plugin(entity).map(str::to_owned);
-            found.push(Difference {
-                how,
-                subject: subject.clone(),
-                id: entity.id.clone(),
-                plugin,
-            });
-        };
-        for written in written {
-            match loaded.pop().and_then(|loaded| compare(written, loaded)) {
-                Some(how) => add(written, how),
+        for written in group.written {
+            let change = group
+                .loaded
+                .pop()
+                .and_then(|loaded| compare(written, loaded, file.old_format, schemas));
+            let how = match change {
+                Some(how) => how,
                 // Kong hides credentials that have expired.
-                None if written.fields.get("ttl").is_some_and(Value::is_number) => {}
-                None => add(written, DifferenceKind::OnlyInFile),
-            }
+                None if written.fields.get("ttl").is_some_and(Value::is_number) => continue,
+                None => DifferenceKind::OnlyInFile,
+            };
+            differences.push(Difference::new(how, &subject, written));
         }
-        loaded
-            .into_iter()
-            .for_each(|loaded| add(loaded, DifferenceKind::OnlyRunning));
+        for loaded in group.loaded {
+            differences.push(Difference::new(
+                DifferenceKind::OnlyRunning,
+                &subject,
+                loaded,
+            ));
+        }
     }
-    found.sort_by(|a, b| a.how.cmp(&b.how));
-    found
+    differences.sort_by(|a, b| a.how.cmp(&b.how));
+    differences
 }
 
-fn plugin<'a>(entity: &Entity<'a>) -> Option<&'a str> {
-    entity.key().filter(|_| entity.is_plugin())
+/// The entities with one subject. There can be several on each side if they have no names.
+#[derive(Default)]
+struct SubjectGroup<'a> {
+    written: Vec<&'a Entity<'a>>,
+    loaded: Vec<&'a Entity<'a>>,
 }
 
-fn subject(entities: &Entities, entity: &Entity) -> String {
-    let named = |entity: &Entity| match entity.name() {
+impl SubjectGroup<'_> {
+    fn remove_equal_pairs(&mut self, old_format: bool, schemas: &Schemas) {
+        // An entity with few fields can equal several loaded ones, so it is paired last.
+        self.written
+            .sort_by_key(|entity| std::cmp::Reverse(entity.fields.len()));
+        self.written.retain(|written| {
+            let counterpart = self
+                .loaded
+                .iter()
+                .position(|loaded| compare(written, loaded, old_format, schemas).is_none());
+            if let Some(position) = counterpart {
+                self.loaded.swap_remove(position);
+            }
+            counterpart.is_none()
+        });
+    }
+}
+
+fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
+    if entity.is_plugin() {
+        entity.key()
+    } else {
+        None
+    }
+}
+
+fn describe_subject(entities: &Entities, entity: &Entity) -> String {
+    let describe = |entity: &Entity| match entity.name() {
         Some(name) => format!("{} {name}", singular(entity.kind)),
         None => format!("one of the {}", entity.kind),
     };
     let parents: Vec<_> = entity
         .parents
         .values()
-        .map(|parent| named(&entities.all[*parent]))
+        .map(|parent| describe(&entities.all[*parent]))
         .collect();
     if parents.is_empty() {
-        named(entity)
+        describe(entity)
     } else {
-        format!("{} of {}", named(entity), parents.join(" and "))
+        format!("{} of {}", describe(entity), parents.join(" and "))
     }
 }
 
-/// `None` if Kong makes `loaded` of `written`.
+/// `None` if loading `written` results in `loaded`.
 fn compare(
     written: &Entity,
     loaded: &Entity,
     old_format: bool,
     schemas: &Schemas,
 ) -> Option<DifferenceKind> {
-    let mut ours = values(written);
-    let mut theirs = values(loaded);
-    shorthand::expand(written.kind, &mut ours, loaded.fields, old_format);
-    let config = |fields: &mut Map<String, Value>| {
-        fields
-            .remove("config")
-            .and_then(|config| config.as_object().cloned())
-            .unwrap_or_default()
-    };
-    let our_config = config(&mut ours);
-    let their_config = config(&mut theirs);
+    let mut written_fields = own_fields(written);
+    let mut loaded_fields = own_fields(loaded);
+    shorthand::expand(written.kind, &mut written_fields, loaded.fields, old_format);
+    let written_config = take_config(&mut written_fields);
+    let loaded_config = take_config(&mut loaded_fields);
 
-    let schema = plugin(written).and_then(|name| schemas.plugins.get(name));
+    let schema = plugin_name(written).and_then(|name| schemas.plugins.get(name));
     if let Some(schema) = schema {
-        ours.entry("protocols")
+        written_fields
+            .entry("protocols")
             .or_insert_with(|| schema.protocols.iter().cloned().collect());
     }
-    let mut fields = changed(schemas.kinds.get(written.kind), ours, theirs);
-    let misfits = kept::whole_config(written.fields).is_some()
-        || schema.is_some_and(|schema| !check(schema, &our_config).is_empty());
+    let mut fields = find_changed_fields(
+        schemas.kinds.get(written.kind),
+        written_fields,
+        loaded_fields,
+    );
+    let is_for_other_release = kept::whole_config(written.fields).is_some()
+        || schema.is_some_and(|schema| !check(schema, &written_config).is_empty());
     fields.extend(
-        changed(schema, our_config, their_config)
+        find_changed_fields(schema, written_config, loaded_config)
             .iter()
             .map(|field| format!("config.{field}")),
     );
@@ -185,31 +227,40 @@ fn compare(
         fields.push("id".to_owned());
     }
 
-    (!fields.is_empty()).then_some(if misfits {
-        DifferenceKind::ForOtherRelease
+    if fields.is_empty() {
+        None
+    } else if is_for_other_release {
+        Some(DifferenceKind::ForOtherRelease)
     } else {
-        DifferenceKind::Changed(fields)
-    })
+        Some(DifferenceKind::Changed(fields))
+    }
 }
 
-/// The fields without references, nested entities and comments.
-fn values(entity: &Entity) -> Map<String, Value> {
-    let is_value = |(key, value): &(&String, &Value)| {
-        !(key.starts_with('_')
-            || AUTOMATIC.contains(&key.as_str())
-            || entity.parents.contains_key(key.as_str())
-            || holds_entities(key, value))
-    };
+/// Removes `config` from an entity's fields, because the plugin's schema applies to it.
+fn take_config(fields: &mut Map<String, Value>) -> Map<String, Value> {
+    match fields.remove("config") {
+        Some(Value::Object(config)) => config,
+        _ => Map::new(),
+    }
+}
+
+/// The fields without references, nested entities, comments, and those that Kong sets itself.
+fn own_fields(entity: &Entity) -> Map<String, Value> {
     entity
         .fields
         .iter()
-        .filter(is_value)
+        .filter(|(key, value)| {
+            !key.starts_with('_')
+                && !AUTOMATIC_FIELDS.contains(&key.as_str())
+                && !entity.parents.contains_key(key.as_str())
+                && !holds_entities(key, value)
+        })
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
 /// The fields that differ. Without a schema the defaults are unknown, so only written fields count.
-fn changed(
+fn find_changed_fields(
     schema: Option<&Schema>,
     mut written: Map<String, Value>,
     mut loaded: Map<String, Value>,
@@ -221,32 +272,33 @@ fn changed(
         );
         loaded = canonical(schema, &loaded);
     }
-    written.retain(|key, value| !agree(value, loaded.get(key).unwrap_or(&Value::Null)));
+    written.retain(|key, value| !is_equivalent(value, loaded.get(key).unwrap_or(&Value::Null)));
     written.into_iter().map(|(key, _)| key).collect()
 }
 
-fn agree(written: &Value, loaded: &Value) -> bool {
-    let is_empty = |value: &Value| {
-        value.is_null()
-            || value.as_array().is_some_and(Vec::is_empty)
-            || value.as_object().is_some_and(Map::is_empty)
-    };
+fn is_equivalent(written: &Value, loaded: &Value) -> bool {
     match (written, loaded) {
         // Some versions export the secret instead of its reference.
         _ if is_vault_reference(written) && !is_vault_reference(loaded) => true,
         (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| agree(a, b))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equivalent(a, b))
         }
         (Value::Object(a), Value::Object(b)) => a
             .keys()
             .chain(b.keys())
-            .all(|key| agree(&written[key], &loaded[key])),
+            .all(|key| is_equivalent(&written[key], &loaded[key])),
         (Value::Object(reference), Value::String(_)) => reference.get("id") == Some(loaded),
         // Kong's export leaves some quotes out.
         (Value::String(text), Value::Number(_) | Value::Bool(_) | Value::Null) => {
-            agree(&plain(text), loaded)
+            is_equivalent(&parse_unquoted(text), loaded)
         }
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
-        _ => written == loaded || is_empty(written) && is_empty(loaded),
+        _ => written == loaded || (is_empty(written) && is_empty(loaded)),
     }
+}
+
+fn is_empty(value: &Value) -> bool {
+    value.is_null()
+        || value.as_array().is_some_and(Vec::is_empty)
+        || value.as_object().is_some_and(Map::is_empty)
 }

@@ -1,6 +1,9 @@
 //! Replaces, removes and adds entries of lists `plugins` in the text of a file. All other bytes stay as they are.
 //!
 //! The result is only a proposal: [`super::edit`] reads it again and compares it with what it should mean.
+//!
+//! YAML has two styles of lists. A *block* list has a dash before each row, and is patched in whole
+//! lines. A *flow* list has brackets and commas, like JSON. All positions are byte offsets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,10 +11,27 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::document::{Document, Form, Layout};
-use crate::deck::write::{entries_at, in_brackets};
+use crate::deck::write::{format_block_list, format_flow};
 
 /// Bytes of the text, and what takes their place.
-pub(super) type Patch = (Range<usize>, String);
+pub(super) struct Patch {
+    range: Range<usize>,
+    text: String,
+}
+
+impl Patch {
+    fn replace(range: Range<usize>, text: String) -> Self {
+        Self { range, text }
+    }
+
+    fn insert(at: usize, text: String) -> Self {
+        Self::replace(at..at, text)
+    }
+
+    fn delete(range: Range<usize>) -> Self {
+        Self::replace(range, String::new())
+    }
+}
 
 /// The end of a list or map at which lines are added.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,156 +42,213 @@ pub(super) enum Side {
 }
 
 impl Document<'_> {
-    /// `None` if patches overlap.
-    pub fn patched(&self, mut patches: Vec<Patch>) -> Option<String> {
+    /// Returns the patched text, with the file's own line ends. `None` if patches overlap.
+    pub fn apply_patches(&self, mut patches: Vec<Patch>) -> Option<String> {
         let newline = if self.text[..self.line_end(0)].ends_with("\r\n") {
             "\r\n"
         } else {
             "\n"
         };
-        patches.sort_by_key(|(range, _)| (range.start, range.end));
+        patches.sort_by_key(|patch| (patch.range.start, patch.range.end));
 
         let mut text = String::with_capacity(self.text.len());
-        let mut done = 0;
-        for (range, new) in patches {
-            text += self.text.get(done..range.start)?;
+        let mut copied_until = 0;
+        for Patch { range, text: new } in patches {
+            text += self.text.get(copied_until..range.start)?;
             let adds_lines = range.start == self.text.len() && new.ends_with('\n');
             if adds_lines && !text.ends_with('\n') {
                 text += newline;
             }
             text += &new.replace('\n', newline);
-            done = range.end;
+            copied_until = range.end;
         }
-        Some(text + self.text.get(done..)?)
+        Some(text + self.text.get(copied_until..)?)
     }
 
     /// Replaces entries of the plugins of `entity`, by position; `None` removes one.
-    pub fn replace(
+    pub fn patch_replacements(
         &self,
         entity: &Layout,
         rows: &BTreeMap<usize, Option<Value>>,
     ) -> Option<Vec<Patch>> {
         let [key, list] = self.field(entity, "plugins")?;
-        let first_kept =
-            (0..list.children.len()).find(|position| rows.get(position) != Some(&None));
+        if list.form == Form::Block {
+            self.replace_in_block(key, list, rows)
+        } else {
+            self.replace_in_flow(list, rows)
+        }
+    }
 
+    fn replace_in_block(
+        &self,
+        key: &Layout,
+        list: &Layout,
+        rows: &BTreeMap<usize, Option<Value>>,
+    ) -> Option<Vec<Patch>> {
         let mut patches = Vec::new();
         for (&position, row) in rows {
             let end = list.children.get(position)?.range.end;
-            let before = position
-                .checked_sub(1)
-                .map(|before| list.children[before].range.end);
-            if list.form == Form::Block {
-                let dash = self.dash_after(before.unwrap_or(key.range.end))?;
-                let new = row
-                    .as_ref()
-                    .map(|row| entries_at(self.column(dash), std::slice::from_ref(row)));
-                patches.push((
-                    self.line_start(dash)..self.line_end(end),
-                    new.unwrap_or_default(),
-                ));
-                continue;
-            }
-
-            let opener = before.map_or(list.range.start, |before| self.token_after(before));
-            let start = self.token_after(opener + 1);
-            if let Some(row) = row {
-                patches.push((start..end, in_brackets(row)));
-                continue;
-            }
-            let has_comment = self.text[opener..start].contains('#');
-            patches.push((
-                if has_comment { start } else { opener + 1 }..end,
-                String::new(),
-            ));
-            let comma = if first_kept.is_some_and(|kept| kept < position) {
-                opener
-            } else {
-                self.token_after(end)
-            };
-            if self.text[comma..].starts_with(',') {
-                patches.push((comma..comma + 1, String::new()));
-            }
+            let previous = list.children[..position].last().unwrap_or(key);
+            let dash = self.dash_after(previous.range.end)?;
+            let lines = self.line_start(dash)..self.line_end(end);
+            patches.push(match row {
+                Some(row) => Patch::replace(
+                    lines,
+                    format_block_list(self.column(dash), std::slice::from_ref(row)),
+                ),
+                None => Patch::delete(lines),
+            });
         }
 
-        if list.form == Form::Block && first_kept.is_none() {
-            let rest = self.text[key.range.end..self.line_end(key.range.end)]
-                .split('#')
-                .next()?;
-            patches.push(insert(
-                key.range.end + rest.trim_end().len(),
+        // A block list without rows would be null, so write `plugins: []`.
+        if first_remaining_row(list, rows).is_none() {
+            let rest_of_line = &self.text[key.range.end..self.line_end(key.range.end)];
+            let before_comment = rest_of_line.split('#').next()?.trim_end();
+            patches.push(Patch::insert(
+                key.range.end + before_comment.len(),
                 " []".to_owned(),
             ));
         }
         Some(patches)
     }
 
-    /// Adds entries to the plugins of `entity`.
-    pub fn add(&self, entity: &Layout, rows: &[Value], side: Side) -> Option<Vec<Patch>> {
-        let flow = || rows.iter().map(in_brackets).collect::<Vec<_>>();
-        let Some([key, list]) = self.field(entity, "plugins") else {
-            let first = entity.children.first()?.range.start;
-            if entity.form == Form::Flow {
-                let field = format!("\"plugins\": [{}]", flow().join(", "));
-                return Some(vec![self.add_in_brackets(entity, &[field])?]);
+    fn replace_in_flow(
+        &self,
+        list: &Layout,
+        rows: &BTreeMap<usize, Option<Value>>,
+    ) -> Option<Vec<Patch>> {
+        let first_remaining = first_remaining_row(list, rows);
+        let mut patches = Vec::new();
+        for (&position, row) in rows {
+            let end = list.children.get(position)?.range.end;
+            // The `[` or `,` before the row.
+            let separator = match list.children[..position].last() {
+                Some(previous) => self.token_after(previous.range.end),
+                None => list.range.start,
+            };
+            let start = self.token_after(separator + 1);
+            if let Some(row) = row {
+                patches.push(Patch::replace(start..end, format_flow(row)));
+                continue;
             }
-            let indent = self.column(first);
-            let lines = format!("{:indent$}plugins:\n{}", "", entries_at(indent, rows));
-            return Some(vec![insert(
-                self.edge(first..entity.range.end, side),
-                lines,
-            )]);
+
+            // Delete the row with the white space before it, but keep a comment there.
+            let has_comment = self.text[separator..start].contains('#');
+            let delete_from = if has_comment { start } else { separator + 1 };
+            patches.push(Patch::delete(delete_from..end));
+
+            // Delete one comma too: the one before the row, or after it if no earlier row remains.
+            let comma = if first_remaining.is_some_and(|first| first < position) {
+                separator
+            } else {
+                self.token_after(end)
+            };
+            if self.text[comma..].starts_with(',') {
+                patches.push(Patch::delete(comma..comma + 1));
+            }
+        }
+        Some(patches)
+    }
+
+    /// Adds rows to the plugins of `entity`, in the style that the file uses there.
+    pub fn patch_additions(
+        &self,
+        entity: &Layout,
+        rows: &[Value],
+        side: Side,
+    ) -> Option<Vec<Patch>> {
+        let Some([key, list]) = self.field(entity, "plugins") else {
+            return Some(vec![self.add_plugins_field(entity, rows, side)?]);
         };
 
-        let colon = self.token_after(key.range.end) + 1;
+        match list.form {
+            Form::Alias => None,
+            Form::Block => {
+                let dash = self.dash_after(key.range.end)?;
+                let at = self.insertion_point(dash..list.range.end, side);
+                Some(vec![Patch::insert(
+                    at,
+                    format_block_list(self.column(dash), rows),
+                )])
+            }
+            Form::Flow if !list.children.is_empty() => {
+                Some(vec![self.append_to_flow(list, &flow_items(rows))?])
+            }
+            Form::Flow | Form::Scalar => self.fill_empty_list(entity, key, list, rows),
+        }
+    }
+
+    /// Adds the field `plugins` to an entity that lacks it.
+    fn add_plugins_field(&self, entity: &Layout, rows: &[Value], side: Side) -> Option<Patch> {
+        let first_key = entity.children.first()?.range.start;
+        if entity.form == Form::Flow {
+            let field = format!("\"plugins\": [{}]", flow_items(rows).join(", "));
+            return self.append_to_flow(entity, &[field]);
+        }
+        let indent = self.column(first_key);
+        let lines = format!(
+            "{:indent$}plugins:\n{}",
+            "",
+            format_block_list(indent, rows)
+        );
+        Some(Patch::insert(
+            self.insertion_point(first_key..entity.range.end, side),
+            lines,
+        ))
+    }
+
+    /// Adds the first rows to `plugins: []`, `plugins: null` or a bare `plugins:`.
+    fn fill_empty_list(
+        &self,
+        entity: &Layout,
+        key: &Layout,
+        list: &Layout,
+        rows: &[Value],
+    ) -> Option<Vec<Patch>> {
+        let after_colon = self.token_after(key.range.end) + 1;
         let value = if list.range.is_empty() {
-            colon..colon
+            after_colon..after_colon
         } else {
             list.range.clone()
         };
-        Some(match list.form {
-            Form::Alias => return None,
-            Form::Block => {
-                let dash = self.dash_after(key.range.end)?;
-                vec![insert(
-                    self.edge(dash..list.range.end, side),
-                    entries_at(self.column(dash), rows),
-                )]
-            }
-            Form::Flow if !list.children.is_empty() => vec![self.add_in_brackets(list, &flow())?],
-            Form::Flow if self.text[value.clone()].contains('#') => {
-                vec![insert(value.start + 1, flow().join(", "))]
-            }
-            _ if entity.form == Form::Flow => {
-                vec![(colon..value.end, format!(" [{}]", flow().join(", ")))]
-            }
-            _ => {
-                let start = self.text.get(..value.start)?.trim_end_matches(' ').len();
-                let lines = entries_at(self.column(key.range.start), rows);
-                vec![
-                    (start..value.end, String::new()),
-                    insert(self.line_end(value.end), lines),
-                ]
-            }
-        })
+
+        // Brackets with a comment inside must stay.
+        if list.form == Form::Flow && self.text[value.clone()].contains('#') {
+            return Some(vec![Patch::insert(
+                value.start + 1,
+                flow_items(rows).join(", "),
+            )]);
+        }
+        // YAML allows no block list inside brackets.
+        if entity.form == Form::Flow {
+            let new_list = format!(" [{}]", flow_items(rows).join(", "));
+            return Some(vec![Patch::replace(after_colon..value.end, new_list)]);
+        }
+
+        let start = self.text.get(..value.start)?.trim_end_matches(' ').len();
+        let lines = format_block_list(self.column(key.range.start), rows);
+        Some(vec![
+            Patch::delete(start..value.end),
+            Patch::insert(self.line_end(value.end), lines),
+        ])
     }
 
-    /// Each new item gets its own line if the first one has.
-    fn add_in_brackets(&self, around: &Layout, items: &[String]) -> Option<Patch> {
-        let first = around.children.first()?.range.start;
+    /// Appends items to a flow list or map. Each gets its own line if the first existing item has one.
+    fn append_to_flow(&self, collection: &Layout, items: &[String]) -> Option<Patch> {
+        let first = collection.children.first()?.range.start;
         let indent = &self.text[self.line_start(first)..first];
         let comma = if indent.trim().is_empty() {
             format!(",\n{indent}")
         } else {
             ", ".to_owned()
         };
-        Some(insert(
-            around.children.last()?.range.end,
+        Some(Patch::insert(
+            collection.children.last()?.range.end,
             format!("{comma}{}", items.join(&comma)),
         ))
     }
 
-    fn edge(&self, range: Range<usize>, side: Side) -> usize {
+    fn insertion_point(&self, range: Range<usize>, side: Side) -> usize {
         match side {
             Side::Back => self.line_end(range.end),
             Side::Front => self.line_start(range.start),
@@ -216,6 +293,11 @@ impl Document<'_> {
     }
 }
 
-fn insert(at: usize, text: String) -> Patch {
-    (at..at, text)
+/// The position of the first row that `rows` does not remove.
+fn first_remaining_row(list: &Layout, rows: &BTreeMap<usize, Option<Value>>) -> Option<usize> {
+    (0..list.children.len()).find(|position| rows.get(position) != Some(&None))
+}
+
+fn flow_items(rows: &[Value]) -> Vec<String> {
+    rows.iter().map(format_flow).collect()
 }

@@ -1,7 +1,8 @@
 //! The configurations that kctl manages in a group, and which entities in Kong are therefore its own.
 //!
-//! Ownership is by id. Every comparison starts from [`ConfigSet::located`], which follows renamed objects and gives up
-//! planned ids that others took first.
+//! kctl owns an entity by its id. Kong may have changed since the set was stored, so every
+//! comparison starts with [`ConfigSet::located`]. It follows renamed services, routes and consumers
+//! (*objects*), and disowns planned ids that another tool has used first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -18,7 +19,7 @@ use crate::scope::{Index, ScopeKind};
 /// By the id of a configuration: the ids of the objects that it is limited to.
 pub type Parents = BTreeMap<String, Scope>;
 
-/// Every entry has an id.
+/// One revision of a group's configurations. Every entry has an id.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ConfigSet {
     pub entries: Vec<Entry>,
@@ -55,7 +56,9 @@ impl ConfigSet {
         }
     }
 
-    /// Call it once Kong has the revision. Deleted ids then stop belonging to kctl, because others can use them again.
+    /// Records that Kong has this revision. kctl then disowns the deleted ids, because other tools
+    /// can use them again.
+    // RENAME: mark_applied
     pub fn settle(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();
@@ -64,6 +67,7 @@ impl ConfigSet {
     }
 
     /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
+    // RENAME: align_with_kong
     pub fn located(&self, kong: &KongSnapshot) -> Self {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
@@ -78,27 +82,34 @@ impl ConfigSet {
             set.owned.remove(&row.id);
         }
 
-        // Without a database, what the plan adopts can have another id on each node.
-        let is_adopted = |id: &String| {
-            kong.declarative && self.adopted.contains_key(id) && !self.created.contains(id)
-        };
-        let adopted = set
-            .entries
-            .iter()
-            .filter(|entry| entry.id.as_ref().is_some_and(is_adopted));
-        let scopes: BTreeSet<_> = adopted
-            .map(|entry| (&entry.name, index.resolved(&entry.scope)))
-            .collect();
-        let twins = kong
-            .rows
-            .iter()
-            .filter(|row| scopes.contains(&(&row.plugin, row.scope.clone())));
-        set.owned.extend(twins.map(|row| row.id.clone()));
+        // Without a database, an adopted entity can have another id on each node, so it is
+        // recognized by its plugin and scope.
+        if kong.declarative {
+            let adopted_scopes: BTreeSet<_> = set
+                .entries
+                .iter()
+                .filter(|entry| self.is_adopted(entry))
+                .map(|entry| (&entry.name, index.resolved(&entry.scope)))
+                .collect();
+            for row in &kong.rows {
+                if adopted_scopes.contains(&(&row.plugin, row.scope.clone())) {
+                    set.owned.insert(row.id.clone());
+                }
+            }
+        }
         set
+    }
+
+    fn is_adopted(&self, entry: &Entry) -> bool {
+        entry
+            .id
+            .as_ref()
+            .is_some_and(|id| self.adopted.contains_key(id) && !self.created.contains(id))
     }
 
     /// The edit that gives a declarative file this set, without the plugins in `except`. Entries whose id is not usable stay as
     /// the file has them.
+    // RENAME: build_edit
     pub fn edit(
         &self,
         kong: &KongSnapshot,
@@ -140,11 +151,18 @@ impl ConfigSet {
                 .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
-    /// Gives entries the values back that the running releases have no fields for. `whole`: their configurations, by id.
-    pub(super) fn carry_over(&mut self, whole: &BTreeMap<String, PackedJson>, kong: &KongSnapshot) {
+    /// Restores the values whose fields the running releases lack. `whole_configs` has the entries'
+    /// configurations before they were fitted, by id.
+    pub(super) fn carry_over(
+        &mut self,
+        whole_configs: &BTreeMap<String, PackedJson>,
+        kong: &KongSnapshot,
+    ) {
         for entry in &mut self.entries {
-            let former = entry.id.as_ref().and_then(|id| whole.get(id));
-            if let Some((former, schema)) = former.zip(kong.schemas.get(&entry.name)) {
+            let former = entry.id.as_ref().and_then(|id| whole_configs.get(id));
+            if let Some(former) = former
+                && let Some(schema) = kong.schemas.get(&entry.name)
+            {
                 let mut config = entry.config.unpack();
                 carry_over(schema, &former.unpack(), &mut config);
                 entry.config = config.into();
@@ -160,7 +178,10 @@ impl ConfigSet {
     }
 }
 
-/// Gives entries the present names of their objects.
+/// Updates the scopes of entries whose objects were renamed in Kong.
+///
+/// An entry's object is the one with the stored id, else the one with its name, else the one that
+/// its live entity is attached to.
 pub(super) fn follow_renames(
     entries: &mut [Entry],
     parents: &Parents,
@@ -171,27 +192,24 @@ pub(super) fn follow_renames(
     for entry in entries {
         let Some(id) = &entry.id else { continue };
         for part in ScopeKind::ALL {
-            let Some(named) = entry
-                .scope
-                .get(part)
-                .map(|text| index.find(part, text).ok())
-            else {
+            let Some(reference) = entry.scope.get(part) else {
                 continue;
             };
-            let stored = parents
+            let id_by_name = index.find(part, reference).ok();
+            let stored_id = parents
                 .get(id)
                 .and_then(|scope| index.find(part, scope.get(part)?).ok());
             // Without a database, a renamed object can have a new id too.
-            let live = rows
+            let live_id = rows
                 .get(id)
                 .filter(|row| row.plugin == entry.name)
                 .and_then(|row| row.scope.get(part));
-            if let Some(meant) = stored
-                .or(named)
-                .or(live)
-                .filter(|meant| Some(*meant) != named)
+            if let Some(object_id) = stored_id.or(id_by_name).or(live_id)
+                && Some(object_id) != id_by_name
             {
-                entry.scope.set(part, Some(index.reference(part, meant)));
+                entry
+                    .scope
+                    .set(part, Some(index.reference(part, object_id)));
             }
         }
     }

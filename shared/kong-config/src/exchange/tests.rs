@@ -25,13 +25,14 @@ fn request(route: &str) -> Request {
 }
 
 #[test]
-fn a_change_that_kong_does_not_have_yet_stays_due_after_the_next_request() {
+fn an_unwritten_change_stays_pending_after_the_next_request() {
     let first = Question {
         request: request("ra"),
         ..Question::default()
     }
     .answer(&kong())
     .set;
+
     let second = Question {
         stored: first.clone(),
         request: request("rb"),
@@ -39,7 +40,7 @@ fn a_change_that_kong_does_not_have_yet_stays_due_after_the_next_request() {
     }
     .answer(&kong());
     assert_eq!(second.comparison.changes.len(), 1);
-    assert!(second.set.changed.len() == 2);
+    assert_eq!(second.set.changed.len(), 2);
     assert!(second.set.changed.is_superset(&first.changed));
 }
 
@@ -71,14 +72,15 @@ fn a_stored_entry_whose_route_is_gone_blocks_no_request() {
     }
     .answer(&kong())
     .set;
-    let mut later = kong();
-    later.objects.routes.remove(0);
+
+    let mut kong_without_route = kong();
+    kong_without_route.objects.routes.remove(0);
     let answer = Question {
         stored,
         request: request("rb"),
         ..Question::default()
     }
-    .answer(&later);
+    .answer(&kong_without_route);
     assert!(answer.comparison.problems.is_empty());
     assert_eq!(answer.set.entries.len(), 1);
 }

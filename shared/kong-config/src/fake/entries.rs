@@ -1,4 +1,4 @@
-//! Random entries for the plugins of `testdata/schemas.json`.
+//! Proptest strategies for entries of the plugins in `testdata/schemas.json`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use super::pairs;
+use super::{named_fields, replacement_path, schema_field};
 use crate::entry::{Entry, Scope};
 use crate::scope::{Id, Object, Objects, Route};
 
@@ -38,59 +38,52 @@ pub(crate) fn objects() -> Objects {
 /// Entries without conflicts among themselves. Some have ids and instance names, which come from small pools, so that
 /// two sets of entries exchange them.
 pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<Entry>> {
-    let entry = |(name, schema): (&String, &Value)| {
-        let name = name.clone();
-        let config = schema["fields"]
-            .as_array()
-            .unwrap()
+    let entry = proptest::strategy::Union::new(
+        schemas
             .iter()
-            .find_map(|field| field.get("config"));
-        let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
-        let takes_consumer = schema["fields"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|field| field.get("consumer").is_none());
-        let tags =
-            proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
-        let parts = (
-            object(),
-            object(),
-            object(),
-            proptest::option::of(0..8_u8),
-            proptest::option::of(0..6_u8),
-        );
-
-        (
-            parts,
-            record(config.unwrap()),
-            proptest::bool::weighted(0.8),
-            tags,
-        )
-            .prop_map(
-                move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
-                    name: name.clone(),
-                    id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
-                    scope: Scope {
-                        service: service.map(str::to_owned),
-                        route: route.map(str::to_owned),
-                        consumer: consumer.filter(|_| takes_consumer).map(str::to_owned),
-                        consumer_group: None,
-                    },
-                    instance_name: instance.map(|number| format!("name-{number}")),
-                    config: config.into(),
-                    enabled,
-                    protocols: None,
-                    tags: tags.into_iter().map(str::to_owned).collect(),
-                    ordering: None,
-                },
-            )
-    };
-
-    let entry = proptest::strategy::Union::new(schemas.iter().map(entry).map(Strategy::boxed));
+            .map(|(name, schema)| any_entry(name.clone(), schema)),
+    );
     vec(entry, 0..12).prop_map(without_conflicts).boxed()
 }
 
+fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
+    let config = schema_field(schema, "config");
+    // These schemas mention `consumer` only to forbid it.
+    let takes_consumer = schema_field(schema, "consumer").is_none();
+    let object = || proptest::option::weighted(0.4, proptest::sample::select(&OBJECTS[..]));
+    let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
+    let id = proptest::option::of(0..8_u8);
+    let instance = proptest::option::of(0..6_u8);
+    let enabled = proptest::bool::weighted(0.8);
+    let identity = (object(), object(), object(), id, instance);
+
+    (identity, any_record(config.unwrap()), enabled, tags)
+        .prop_map(
+            move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
+                name: name.clone(),
+                id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
+                scope: Scope {
+                    service: service.map(str::to_owned),
+                    route: route.map(str::to_owned),
+                    consumer: if takes_consumer {
+                        consumer.map(str::to_owned)
+                    } else {
+                        None
+                    },
+                    consumer_group: None,
+                },
+                instance_name: instance.map(|number| format!("name-{number}")),
+                config: config.into(),
+                enabled,
+                protocols: None,
+                tags: tags.into_iter().map(str::to_owned).collect(),
+                ordering: None,
+            },
+        )
+        .boxed()
+}
+
+/// Drops repeated scopes, ids and instance names, which Kong would reject.
 fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
     let mut scopes = BTreeSet::new();
     let mut ids = BTreeSet::new();
@@ -106,29 +99,23 @@ fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries
 }
 
-fn record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
+fn any_record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
     let mut fields: Vec<BoxedStrategy<Option<(String, Value)>>> = Vec::new();
-    for (name, field) in pairs(schema, "fields").chain(pairs(schema, "shorthand_fields")) {
+    for (name, field) in
+        named_fields(schema, "fields").chain(named_fields(schema, "shorthand_fields"))
+    {
         let name = name.to_owned();
-        let null = if field["required"] == true { 0 } else { 1 };
-        let value = prop_oneof![null => Just(Value::Null), 4 => value(field)];
+        let null_weight = if field["required"] == true { 0 } else { 1 };
+        let value = prop_oneof![null_weight => Just(Value::Null), 4 => any_value(field)];
         fields.push(
             proptest::option::weighted(0.4, value.prop_map(move |value| (name.clone(), value)))
                 .boxed(),
         );
     }
-    let aliases: Vec<(String, Vec<String>)> = pairs(schema, "shorthand_fields")
-        .map(|(name, alias)| {
-            let path = alias["deprecation"]["replaced_with"][0]["path"]
-                .as_array()
-                .unwrap();
-            (
-                name.to_owned(),
-                path.iter()
-                    .map(|part| part.as_str().unwrap().to_owned())
-                    .collect(),
-            )
-        })
+
+    // Kong rejects different values under a field's old and new name, so keep only the new one.
+    let aliases: Vec<(String, Vec<String>)> = named_fields(schema, "shorthand_fields")
+        .map(|(name, alias)| (name.to_owned(), replacement_path(alias)))
         .collect();
     let only_one_name = move |fields: Vec<Option<(String, Value)>>| {
         let mut record: Map<String, Value> = fields.into_iter().flatten().collect();
@@ -145,7 +132,8 @@ fn record(schema: &Value) -> BoxedStrategy<Map<String, Value>> {
     fields.prop_map(only_one_name).boxed()
 }
 
-fn value(field: &Value) -> BoxedStrategy<Value> {
+/// Includes the spellings that Kong normalizes: `""`, `2.0`, and `{}` for an empty list.
+fn any_value(field: &Value) -> BoxedStrategy<Value> {
     match field["type"].as_str().unwrap() {
         "string" => prop_oneof![
             Just(json!("")),
@@ -167,19 +155,19 @@ fn value(field: &Value) -> BoxedStrategy<Value> {
         "boolean" => any::<bool>().prop_map(Value::from).boxed(),
         "array" | "set" => {
             let elements = vec(
-                value(&field["elements"]).prop_filter("Kong rejects it", |value| value != ""),
+                any_value(&field["elements"]).prop_filter("Kong rejects it", |value| value != ""),
                 0..4,
             );
             prop_oneof![1 => Just(json!({})), 6 => elements.prop_map(Value::from)].boxed()
         }
         "map" => {
             let values =
-                value(&field["values"]).prop_filter("Kong rejects it", |value| value != "");
+                any_value(&field["values"]).prop_filter("Kong rejects it", |value| value != "");
             let pairs = btree_map("[a-c]", values, 0..3);
             let map = |pairs: BTreeMap<String, Value>| Value::Object(pairs.into_iter().collect());
             prop_oneof![1 => Just(json!([])), 6 => pairs.prop_map(map)].boxed()
         }
-        "record" => record(field).prop_map(Value::Object).boxed(),
+        "record" => any_record(field).prop_map(Value::Object).boxed(),
         other => panic!("the test schemas have no type {other}"),
     }
 }

@@ -1,9 +1,12 @@
+//! Tests the order of writes. An expectation such as `"a- b=n c="` reads: delete `a`, write `b` with
+//! the instance name `n`, then write `c` without an instance name.
+
 use serde_json::json;
 
 use super::*;
 
 /// A change of the entity `id`, whose scope is a service of the same name.
-fn change(id: &str, action: Action, old: Option<&str>, new: Option<&str>) -> Change {
+fn change(id: &str, action: Action, old_name: Option<&str>, new_name: Option<&str>) -> Change {
     let scope = Scope {
         service: Some(id.to_owned()),
         ..Scope::default()
@@ -15,16 +18,16 @@ fn change(id: &str, action: Action, old: Option<&str>, new: Option<&str>) -> Cha
         plugin: "p".to_owned(),
         names: scope.clone(),
         scope,
-        instance_name: new.map(str::to_owned),
-        old_instance_name: old.map(str::to_owned),
+        instance_name: new_name.map(str::to_owned),
+        old_instance_name: old_name.map(str::to_owned),
         fields: Vec::new(),
         body: (action != Action::Delete)
-            .then(|| serde_json::from_value(json!({"instance_name": new})).unwrap()),
+            .then(|| serde_json::from_value(json!({"instance_name": new_name})).unwrap()),
     }
 }
 
 /// The writes as `id=instance name`, `id-` for deletions.
-fn written(changes: &[Change]) -> String {
+fn describe_writes(changes: &[Change]) -> String {
     let writes = order(changes).into_iter().map(|write| match write.body {
         None => format!("{}-", write.id),
         Some(body) => {
@@ -47,7 +50,7 @@ fn entities_are_deleted_last() {
         change("b", Action::Update, None, None),
         change("c", Action::Create, None, None),
     ];
-    assert_eq!(written(&changes), "c= b= a-");
+    assert_eq!(describe_writes(&changes), "c= b= a-");
 }
 
 #[test]
@@ -56,7 +59,7 @@ fn a_deletion_that_frees_a_name_comes_before_the_creation_that_takes_it() {
         change("a", Action::Delete, Some("n"), Some("n")),
         change("b", Action::Create, None, Some("n")),
     ];
-    assert_eq!(written(&changes), "a- b=n");
+    assert_eq!(describe_writes(&changes), "a- b=n");
 }
 
 #[test]
@@ -66,7 +69,7 @@ fn a_name_moves_along_a_chain() {
         change("b", Action::Update, Some("1"), Some("2")),
         change("c", Action::Update, Some("2"), None),
     ];
-    assert_eq!(written(&changes), "c= b=2 a=1");
+    assert_eq!(describe_writes(&changes), "c= b=2 a=1");
 }
 
 #[test]
@@ -75,13 +78,13 @@ fn names_that_move_in_a_circle_leave_one_entity_without_a_name_for_a_moment() {
         change("a", Action::Update, Some("1"), Some("2")),
         change("b", Action::Update, Some("2"), Some("1")),
     ];
-    assert_eq!(written(&swap), "a= b=1 a=2");
+    assert_eq!(describe_writes(&swap), "a= b=1 a=2");
     let three = [
         change("a", Action::Update, Some("1"), Some("2")),
         change("b", Action::Update, Some("2"), Some("3")),
         change("c", Action::Update, Some("3"), Some("1")),
     ];
-    assert_eq!(written(&three), "a= c=1 b=3 a=2");
+    assert_eq!(describe_writes(&three), "a= c=1 b=3 a=2");
 }
 
 #[test]
@@ -89,13 +92,13 @@ fn an_id_or_scope_is_free_before_it_is_taken_again() {
     let mut moved = change("a", Action::Create, None, None);
     moved.scope.service = Some("other".to_owned());
     assert_eq!(
-        written(&[moved, change("a", Action::Delete, None, None)]),
+        describe_writes(&[moved, change("a", Action::Delete, None, None)]),
         "a- a="
     );
     let mut renamed = change("b", Action::Create, None, None);
     renamed.scope.service = Some("a".to_owned());
     assert_eq!(
-        written(&[renamed, change("a", Action::Delete, None, None)]),
+        describe_writes(&[renamed, change("a", Action::Delete, None, None)]),
         "a- b="
     );
 }

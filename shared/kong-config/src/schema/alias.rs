@@ -15,7 +15,7 @@ use super::{Field, Kind, Record};
 pub struct Alias {
     /// Type of the value under the old name.
     pub field: Field,
-    pub now: AliasTarget,
+    pub target: AliasTarget,
 }
 
 /// Where the value of an old name belongs today.
@@ -30,7 +30,7 @@ pub enum AliasTarget {
 
 /// Ends of old names and what replaced them: `session_cookie_lifetime` is `session_rolling_timeout` today. From
 /// `session` and Enterprise's `openid-connect` and `saml`; the first two from `acl` and others of Kong 2.8.
-const RENAMED: [(&str, &str); 13] = [
+const RENAMED_SUFFIXES: [(&str, &str); 13] = [
     ("whitelist", "allow"),
     ("blacklist", "deny"),
     ("cookie_lifetime", "rolling_timeout"),
@@ -47,7 +47,7 @@ const RENAMED: [(&str, &str); 13] = [
 ];
 
 /// Ends of old names that no longer have an effect.
-const IGNORED: [&str; 4] = [
+const IGNORED_SUFFIXES: [&str; 4] = [
     "cookie_renew",
     "cookie_maxsize",
     "session_strategy",
@@ -60,33 +60,17 @@ impl Alias {
             fields: fields.clone(),
             aliases: BTreeMap::new(),
         };
-        let deprecation = value.get("deprecation");
-        let replaced = deprecation.and_then(|deprecation| deprecation.get("replaced_with"));
-        let replaced = replaced.and_then(Value::as_array).into_iter().flatten();
-        let mut now: Vec<Vec<String>> = replaced.filter_map(|new| path(new.get("path"))).collect();
-        if now.is_empty() {
-            let message = deprecation.and_then(|deprecation| deprecation.get("message")?.as_str());
-            now = message
-                .map(|message| named_in(message, &record))
-                .unwrap_or_default();
-        }
-        if now.is_empty() {
-            now = path(value.get("translate_backwards")).into_iter().collect();
-        }
-        if now.is_empty() {
-            now = renamed(name)
-                .filter(|path| record.at(path).is_some())
-                .into_iter()
-                .collect();
-        }
-        let now = match now.is_empty() {
-            false => AliasTarget::At(now),
-            true if IGNORED.iter().any(|end| name.ends_with(end)) => AliasTarget::Ignored,
-            true => AliasTarget::Unknown,
+        let paths = find_new_paths(name, value, &record);
+        let target = if !paths.is_empty() {
+            AliasTarget::At(paths)
+        } else if IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+            AliasTarget::Ignored
+        } else {
+            AliasTarget::Unknown
         };
         Self {
             field: Field::parse(value),
-            now,
+            target,
         }
     }
 
@@ -94,7 +78,10 @@ impl Alias {
     pub fn translate(&self, value: &Value, path: &[String], new: &Field) -> Value {
         match (value, &new.kind, path.last().map_or("", String::as_str)) {
             (Value::Array(list), Kind::Array(element), _) => match &element.kind {
-                Kind::Record(record) => list.iter().map(|value| address(value, record)).collect(),
+                Kind::Record(record) => list
+                    .iter()
+                    .map(|value| split_address(value, record))
+                    .collect(),
                 _ => value.clone(),
             },
             (Value::Null, _, "idling_timeout") => json!(0),
@@ -111,9 +98,33 @@ impl Alias {
     }
 }
 
+/// The fields that replaced the old `name`, according to the first source that names any.
+fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<String>> {
+    let deprecation = &definition["deprecation"];
+    let replacements = deprecation["replaced_with"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let mut paths: Vec<_> = replacements
+        .filter_map(|new| parse_path(new.get("path")))
+        .collect();
+    if paths.is_empty()
+        && let Some(message) = deprecation["message"].as_str()
+    {
+        paths = find_paths_in_message(message, record);
+    }
+    if paths.is_empty() {
+        paths.extend(parse_path(definition.get("translate_backwards")));
+    }
+    if paths.is_empty() {
+        paths.extend(look_up_rename(name).filter(|path| record.at(path).is_some()));
+    }
+    paths
+}
+
 /// `"host:port"` as a record. Enterprise's `redis.sentinel_addresses` and `redis.cluster_addresses` became lists of
 /// records; one names the first field `host`, the other `ip`.
-fn address(value: &Value, record: &Record) -> Value {
+fn split_address(value: &Value, record: &Record) -> Value {
     let parts = value.as_str().and_then(|text| text.rsplit_once(':'));
     let host = ["host", "ip"]
         .into_iter()
@@ -132,7 +143,7 @@ fn address(value: &Value, record: &Record) -> Value {
     }
 }
 
-fn path(value: Option<&Value>) -> Option<Vec<String>> {
+fn parse_path(value: Option<&Value>) -> Option<Vec<String>> {
     let path = value?
         .as_array()?
         .iter()
@@ -143,12 +154,12 @@ fn path(value: Option<&Value>) -> Option<Vec<String>> {
 
 /// The fields of `record` that a message like "config.endpoint is deprecated, please use config.traces_endpoint
 /// instead" recommends.
-fn named_in(message: &str, record: &Record) -> Vec<Vec<String>> {
+fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
     let Some((_, advice)) = message.split_once(" use ") else {
         return Vec::new();
     };
     let words = advice.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '.' | '-'));
-    let found = words.filter_map(|word| {
+    let paths = words.filter_map(|word| {
         let path: Vec<String> = word
             .trim_matches('.')
             .split('.')
@@ -160,10 +171,12 @@ fn named_in(message: &str, record: &Record) -> Vec<Vec<String>> {
             .find(|path| record.at(path).is_some())
             .map(<[_]>::to_vec)
     });
-    found.collect()
+    paths.collect()
 }
 
-fn renamed(name: &str) -> Option<Vec<String>> {
-    let new = |(old, new): &(&str, &str)| Some(format!("{}{new}", name.strip_suffix(old)?));
-    RENAMED.iter().find_map(new).map(|name| vec![name])
+fn look_up_rename(name: &str) -> Option<Vec<String>> {
+    RENAMED_SUFFIXES.iter().find_map(|(old, new)| {
+        let prefix = name.strip_suffix(old)?;
+        Some(vec![format!("{prefix}{new}")])
+    })
 }

@@ -1,3 +1,5 @@
+//! Parses schemas as different versions of Kong return them.
+
 use serde_json::json;
 
 use super::*;
@@ -8,8 +10,8 @@ fn record(config: Value) -> Record {
         .config
 }
 
-fn alias(config: Value, name: &str) -> AliasTarget {
-    record(config).aliases[name].now.clone()
+fn alias_target(config: Value, name: &str) -> AliasTarget {
+    record(config).aliases[name].target.clone()
 }
 
 fn path(path: &[&str]) -> Vec<String> {
@@ -17,7 +19,7 @@ fn path(path: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_schema_tells_types_defaults_and_flags() {
+fn types_defaults_and_flags_are_parsed() {
     // From Kong 3.9.1's `key-auth`, shortened.
     let schema = Schema::parse(&json!({"fields": [
         {"consumer": {"reference": "consumers", "eq": null, "type": "foreign"}},
@@ -68,30 +70,30 @@ fn kong_3_9_names_the_replacement_of_an_old_name() {
         "shorthand_fields": [{"redis_host": {"type": "string", "deprecation": {
             "message": "deprecated", "replaced_with": [{"path": ["redis", "host"]}]}}}]});
     assert_eq!(
-        alias(config, "redis_host"),
+        alias_target(config, "redis_host"),
         AliasTarget::At(vec![path(&["redis", "host"])])
     );
 }
 
 #[test]
-fn kong_3_6_names_the_replacement_in_another_way() {
+fn kong_3_6_names_the_replacement_in_translate_backwards() {
     let config = json!({"type": "record",
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
         "shorthand_fields": [{"redis_host": {"type": "string", "translate_backwards": ["redis", "host"]}}]});
     assert_eq!(
-        alias(config, "redis_host"),
+        alias_target(config, "redis_host"),
         AliasTarget::At(vec![path(&["redis", "host"])])
     );
 }
 
 #[test]
-fn the_message_tells_the_replacement_if_nothing_else_does() {
+fn without_replaced_with_the_deprecation_message_names_the_replacement() {
     // `opentelemetry` of Kong 3.8 and 3.9.
     let config = json!({"type": "record", "fields": [{"traces_endpoint": {"type": "string"}}],
         "shorthand_fields": [{"endpoint": {"type": "string", "deprecation": {
             "message": "OpenTelemetry: config.endpoint is deprecated, please use config.traces_endpoint instead"}}}]});
     assert_eq!(
-        alias(config, "endpoint"),
+        alias_target(config, "endpoint"),
         AliasTarget::At(vec![path(&["traces_endpoint"])])
     );
     // The Redis settings of Enterprise.
@@ -101,34 +103,37 @@ fn the_message_tells_the_replacement_if_nothing_else_does() {
         "shorthand_fields": [{"timeout": {"type": "integer", "translate_backwards": ["connect_timeout"], "deprecation": {
             "message": "`timeout` is deprecated, use `connect_timeout`, `send_timeout` and `read_timeout`"}}}]});
     let all = ["connect_timeout", "send_timeout", "read_timeout"].map(|name| path(&[name]));
-    assert_eq!(alias(config, "timeout"), AliasTarget::At(all.into()));
+    assert_eq!(alias_target(config, "timeout"), AliasTarget::At(all.into()));
 }
 
 #[test]
-fn old_names_without_any_hint_are_known() {
+fn old_names_without_a_hint_are_looked_up_in_the_tables() {
     let field = |name: &str| json!([{name: {"type": "string"}}]);
     let config =
         |new, old| json!({"type": "record", "fields": field(new), "shorthand_fields": field(old)});
-    let now = |new: &str| AliasTarget::At(vec![path(&[new])]);
-    assert_eq!(alias(config("deny", "blacklist"), "blacklist"), now("deny"));
+    let target = |new: &str| AliasTarget::At(vec![path(&[new])]);
     assert_eq!(
-        alias(
+        alias_target(config("deny", "blacklist"), "blacklist"),
+        target("deny")
+    );
+    assert_eq!(
+        alias_target(
             config("rolling_timeout", "cookie_lifetime"),
             "cookie_lifetime"
         ),
-        now("rolling_timeout")
+        target("rolling_timeout")
     );
     let old = "session_cookie_lifetime";
     assert_eq!(
-        alias(config("session_rolling_timeout", old), old),
-        now("session_rolling_timeout")
+        alias_target(config("session_rolling_timeout", old), old),
+        target("session_rolling_timeout")
     );
     assert_eq!(
-        alias(config("secret", "cookie_renew"), "cookie_renew"),
+        alias_target(config("secret", "cookie_renew"), "cookie_renew"),
         AliasTarget::Ignored
     );
     assert_eq!(
-        alias(config("secret", "something"), "something"),
+        alias_target(config("secret", "something"), "something"),
         AliasTarget::Unknown
     );
 }

@@ -1,4 +1,6 @@
 //! Edits of declarative files. The results are read with libyaml, on which Kong's reader is built too.
+//!
+//! Comments in the test files say `# kept`; every one of them must survive an edit.
 
 use kctl_kong_config::declarative::Edit;
 use proptest::prelude::*;
@@ -24,60 +26,71 @@ fn delete() -> Edit {
     }
 }
 
+/// Parses JSON, or the first YAML document with its merge keys applied.
+fn parse_like_kong(text: &str) -> Value {
+    if let Ok(json) = serde_json::from_str(text) {
+        return json;
+    }
+    let document = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'))
+        .next()
+        .unwrap();
+    let value = Value::deserialize(document).unwrap_or_else(|error| panic!("{error}:\n{text}"));
+    let mut merged = serde_norway::to_value(value).unwrap();
+    merged.apply_merge().unwrap();
+    serde_json::to_value(merged).unwrap()
+}
+
 /// The values of a file without the configurations of `plugin`, and those configurations.
-fn split(text: &str, plugin: &str) -> (Value, Vec<Value>) {
-    fn take(entity: &mut Value, plugin: &str, taken: &mut Vec<Value>) {
-        if let Some(list) = entity["plugins"].as_array_mut() {
-            taken.extend(list.extract_if(.., |row| row["name"] == plugin));
-        }
-        if entity["plugins"][0].is_null() {
-            entity["plugins"].take();
-        }
-        for kind in ["services", "routes", "consumers"] {
-            entity[kind]
-                .as_array_mut()
-                .into_iter()
-                .flatten()
-                .for_each(|inner| take(inner, plugin, taken));
+fn split_off_plugin(text: &str, plugin: &str) -> (Value, Vec<Value>) {
+    let mut root = parse_like_kong(text);
+    let mut rows = Vec::new();
+    extract_rows(&mut root, plugin, &mut rows);
+    (root, rows)
+}
+
+fn extract_rows(entity: &mut Value, plugin: &str, rows: &mut Vec<Value>) {
+    if let Some(list) = entity["plugins"].as_array_mut() {
+        rows.extend(list.extract_if(.., |row| row["name"] == plugin));
+    }
+    // An empty list and a missing one must compare as equal.
+    if entity["plugins"][0].is_null() {
+        entity["plugins"] = Value::Null;
+    }
+    for kind in ["services", "routes", "consumers"] {
+        for child in entity[kind].as_array_mut().into_iter().flatten() {
+            extract_rows(child, plugin, rows);
         }
     }
-
-    let mut root = serde_json::from_str(text).unwrap_or_else(|_| {
-        let first = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'))
-            .next()
-            .unwrap();
-        let first = Value::deserialize(first).unwrap_or_else(|error| panic!("{error}:\n{text}"));
-        let mut merged = serde_norway::to_value(first).unwrap();
-        merged.apply_merge().unwrap();
-        serde_json::to_value(merged).unwrap()
-    });
-    let mut taken = Vec::new();
-    take(&mut root, plugin, &mut taken);
-    (root, taken)
 }
 
 /// Applies the edit and deletes its entry again. Returns the text in between.
-fn there_and_back(text: &str, edit: &Edit) -> String {
+fn assert_edit_round_trips(text: &str, edit: &Edit) -> String {
     let entry = &edit.put[0];
-    let (others, _) = split(text, &entry.name);
+    let (other_values, _) = split_off_plugin(text, &entry.name);
 
+    // The edit writes its entry, changes nothing else, and is idempotent.
     let edited = edit
         .apply(text)
-        .unwrap_or_else(|why| panic!("{why}:\n{text}"));
-    let (rest, ours) = split(&edited, &entry.name);
-    assert_eq!(rest, others, "{edited}");
-    assert!(ours.len() == 1, "{edited}");
-    assert!(ours[0]["config"] == entry.config.to_value(), "{edited}");
+        .unwrap_or_else(|error| panic!("{error}:\n{text}"));
+    let (rest, rows) = split_off_plugin(&edited, &entry.name);
+    assert_eq!(rest, other_values, "{edited}");
+    assert_eq!(rows.len(), 1, "{edited}");
+    assert_eq!(rows[0]["config"], entry.config.to_value(), "{edited}");
     assert_eq!(edit.apply(&edited).unwrap(), edited);
 
-    let back = delete()
+    // Deleting the entry leaves all other values and comments.
+    let after_delete = delete()
         .apply(&edited)
-        .unwrap_or_else(|why| panic!("{why}:\n{edited}"));
-    assert_eq!(split(&back, &entry.name), (others, Vec::new()), "{back}");
+        .unwrap_or_else(|error| panic!("{error}:\n{edited}"));
     assert_eq!(
-        back.matches("# kept").count(),
+        split_off_plugin(&after_delete, &entry.name),
+        (other_values, Vec::new()),
+        "{after_delete}"
+    );
+    assert_eq!(
+        after_delete.matches("# kept").count(),
         text.matches("# kept").count(),
-        "{back}"
+        "{after_delete}"
     );
     edited
 }
@@ -107,20 +120,20 @@ fn files_are_edited_however_they_are_written() {
         "{\"a\":1,\"plugins\":null}",
         "_ignore: [&one {name: acl}]\nplugins:\n- *one\n- <<: *one\n  route: r\n",
     ] {
-        there_and_back(text, &put("stamp", json!({}), "on"));
+        assert_edit_round_trips(text, &put("stamp", json!({}), "on"));
     }
 }
 
 #[test]
 fn only_the_lines_of_the_entry_change() {
     let text = "plugins:\r\n  - name: acl # kept\r\n\r\n# kept\r\nconsumers: []\r\n";
-    let edited = there_and_back(text, &put("stamp", json!({}), "x"));
+    let edited = assert_edit_round_trips(text, &put("stamp", json!({}), "x"));
     assert!(edited.contains("# kept\r\n  - name: stamp\r\n"), "{edited}");
     assert_eq!(delete().apply(&edited).unwrap(), text);
 }
 
 #[test]
-fn what_other_places_share_is_not_edited() {
+fn an_edit_of_values_shared_through_an_anchor_is_rejected() {
     for (text, line) in [
         ("_ignore:\n- &all [{name: acl}]\nplugins: *all\n", 3),
         (
@@ -133,14 +146,14 @@ fn what_other_places_share_is_not_edited() {
             1,
         ),
     ] {
-        let refusal = put("stamp", json!({}), "x").apply(text).unwrap_err();
-        assert!(refusal.line == line, "{refusal}: {text}");
-        assert!(refusal.message.contains("anchor"), "{refusal}: {text}");
+        let error = put("stamp", json!({}), "x").apply(text).unwrap_err();
+        assert_eq!(error.line, line, "{error}: {text}");
+        assert!(error.message.contains("anchor"), "{error}: {text}");
     }
 }
 
 #[test]
-fn an_entry_is_found_by_what_it_means() {
+fn an_existing_entry_is_found_however_its_scope_is_written() {
     let service = "services:\n- name: s\n  id: AAAAAAAA-0000-4000-8000-000000000002\n";
     for rest in [
         "  plugins: [{name: stamp}]\n",
@@ -149,21 +162,21 @@ fn an_entry_is_found_by_what_it_means() {
         "plugins:\n- {name: stamp, service: {id: aaaaaaaa-0000-4000-8000-000000000002}}\n",
         "_ignore: [&m {name: stamp, service: s}]\nplugins:\n- <<: *m\n",
     ] {
-        there_and_back(
+        assert_edit_round_trips(
             &format!("{service}{rest}"),
             &put("stamp", json!({"service": "s"}), "x"),
         );
     }
 
     let edit = put("stamp", json!({"consumer": "custom_id=7"}), "x");
-    let edited = there_and_back("consumers:\n- custom_id: '7'\n- username: '7'\n", &edit);
+    let edited = assert_edit_round_trips("consumers:\n- custom_id: '7'\n- username: '7'\n", &edit);
     assert!(edited.contains("custom_id: '7'\n  plugins:\n"), "{edited}");
 }
 
 #[test]
-fn a_tag_or_a_scope_alone_does_not_make_an_entry_ours() {
+fn a_row_with_kctls_tag_but_another_id_is_not_overwritten() {
     let text = "plugins:\n- name: acl\n  tags: [kctl]\n";
-    there_and_back(text, &put("stamp", json!({}), "x"));
+    assert_edit_round_trips(text, &put("stamp", json!({}), "x"));
 
     let create = Edit {
         created: [ID.to_owned()].into(),
@@ -172,8 +185,28 @@ fn a_tag_or_a_scope_alone_does_not_make_an_entry_ours() {
     assert_eq!(create.apply(text).unwrap_err().line, 2);
 }
 
+#[derive(Clone, Copy, Debug)]
+enum ListStyle {
+    Absent,
+    Flow,
+    MultilineFlow,
+    IndentedBlock,
+    AnchoredBlock,
+    Alias,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum FileStyle {
+    Indented,
+    WindowsLineEnds,
+    NoFinalNewline,
+    PrettyJson,
+    CompactJson,
+    Plain,
+}
+
 /// A field `plugins` with entries called `PREFIX0`, `PREFIX1` and so on.
-fn list(prefix: &'static str, indent: usize) -> impl Strategy<Value = String> {
+fn any_plugin_list(prefix: &'static str, indent: usize) -> impl Strategy<Value = String> {
     let rows = vec![
         "- name: NAME\n",
         "- {name: NAME, tags: [kctl]}\n",
@@ -182,9 +215,18 @@ fn list(prefix: &'static str, indent: usize) -> impl Strategy<Value = String> {
         "- name: NAME\n  config:\n    code: |\n      - a\n      # b\n  enabled: true\n",
         "- <<: *defaults\n  name: \"NAME\"\n",
     ];
+    let styles = prop::sample::select(vec![
+        ListStyle::Absent,
+        ListStyle::Flow,
+        ListStyle::MultilineFlow,
+        ListStyle::IndentedBlock,
+        ListStyle::AnchoredBlock,
+        ListStyle::Alias,
+    ]);
+
     (
         prop::collection::vec(prop::sample::select(rows), 0..4),
-        0..6,
+        styles,
     )
         .prop_map(move |(rows, style)| {
             let names = (0..rows.len()).map(|n| format!("{prefix}{n}"));
@@ -195,17 +237,17 @@ fn list(prefix: &'static str, indent: usize) -> impl Strategy<Value = String> {
                 .collect();
             let flow: Vec<_> = names.map(|name| format!("{{name: {name}}}")).collect();
             let text = match style {
-                0 => String::new(),
-                1 => format!("plugins: [{}] # kept\n", flow.join(", ")),
-                2 => format!(
+                ListStyle::Absent => String::new(),
+                ListStyle::Flow => format!("plugins: [{}] # kept\n", flow.join(", ")),
+                ListStyle::MultilineFlow => format!(
                     "plugins: [\n{}  ]\n",
                     flow.iter()
                         .map(|row| format!("  {row}, # kept, ]\n"))
                         .collect::<String>()
                 ),
-                3 => format!("plugins: # kept\n{}", indented(&block, 3)),
-                4 => format!("plugins: &shared\n{block}"),
-                _ => "plugins: *shared\n".to_owned(),
+                ListStyle::IndentedBlock => format!("plugins: # kept\n{}", indented(&block, 3)),
+                ListStyle::AnchoredBlock => format!("plugins: &shared\n{block}"),
+                ListStyle::Alias => "plugins: *shared\n".to_owned(),
             };
             indented(&text, indent)
         })
@@ -217,9 +259,15 @@ fn indented(text: &str, indent: usize) -> String {
         .collect()
 }
 
-fn file() -> impl Strategy<Value = String> {
-    let parts = (list("g", 0), list("s", 2), list("r", 4), list("c", 2)).prop_map(
-        |(top, service, route, consumer)| {
+/// A file with plugins at the top (`g0`, …), on a service (`s0`), a route (`r0`) and a consumer (`c0`).
+fn any_file() -> impl Strategy<Value = String> {
+    let parts = (
+        any_plugin_list("g", 0),
+        any_plugin_list("s", 2),
+        any_plugin_list("r", 4),
+        any_plugin_list("c", 2),
+    )
+        .prop_map(|(top, service, route, consumer)| {
             let services =
                 format!("services:\n- name: s\n{service}  routes:\n  - name: r\n{route}");
             vec![
@@ -227,8 +275,7 @@ fn file() -> impl Strategy<Value = String> {
                 services,
                 format!("consumers:\n- custom_id: c\n{consumer}"),
             ]
-        },
-    );
+        });
     let starts = prop::sample::select(vec![
         "",
         "---\n",
@@ -237,8 +284,16 @@ fn file() -> impl Strategy<Value = String> {
         "\n# kept\n",
     ]);
     let ends = prop::sample::select(vec!["", "...\n", "---\n", "# kept", "---\nplugins: []\n"]);
+    let styles = prop_oneof![
+        1 => Just(FileStyle::Indented),
+        1 => Just(FileStyle::WindowsLineEnds),
+        1 => Just(FileStyle::NoFinalNewline),
+        1 => Just(FileStyle::PrettyJson),
+        1 => Just(FileStyle::CompactJson),
+        3 => Just(FileStyle::Plain),
+    ];
 
-    (parts.prop_shuffle(), starts, ends, 0..8).prop_map(|(parts, start, end, form)| {
+    (parts.prop_shuffle(), starts, ends, styles).prop_map(|(parts, start, end, style)| {
         let body = format!(
             "_ignore: [&defaults {{enabled: false}}, &shared [{{name: acl}}]]\n{}",
             parts.concat()
@@ -247,30 +302,43 @@ fn file() -> impl Strategy<Value = String> {
         let body = body
             .replacen(": &shared", ":  &shared", 1)
             .replace(": &shared", ":");
-        let text = format!(
-            "{start}{}{end}",
-            indented(&body, if form == 0 { 2 } else { 0 })
-        );
-        match form {
-            1 => text.replace('\n', "\r\n"),
-            2 => text.trim_end().to_owned(),
-            3 => format!("{:#}", split(&text.replace("*shared", "[]"), "").0),
-            4 => split(&text.replace("*shared", "[]"), "").0.to_string(),
-            _ => text,
+        let indent = if style == FileStyle::Indented { 2 } else { 0 };
+        let text = format!("{start}{}{end}", indented(&body, indent));
+        match style {
+            FileStyle::WindowsLineEnds => text.replace('\n', "\r\n"),
+            FileStyle::NoFinalNewline => text.trim_end().to_owned(),
+            FileStyle::PrettyJson => format!("{:#}", to_json(&text)),
+            FileStyle::CompactJson => to_json(&text).to_string(),
+            FileStyle::Indented | FileStyle::Plain => text,
         }
     })
+}
+
+fn to_json(yaml: &str) -> Value {
+    let (values, _) = split_off_plugin(&yaml.replace("*shared", "[]"), "");
+    values
 }
 
 proptest! {
     #![proptest_config(cases(600))]
 
     #[test]
-    fn all_that_an_edit_does_not_name_stays_equal(text in file(), place in 0..4_usize, number in 0..4, note in "[a-z#:' \n\u{85}é]{0,8}") {
-        let scopes = [json!({}), json!({"service": "s"}), json!({"route": "r"}), json!({"consumer": "custom_id=c"})];
-        let edit = put(&format!("{}{number}", ["g", "s", "r", "c"][place]), scopes[place].clone(), &note);
+    fn an_edit_changes_only_its_own_entry(
+        text in any_file(),
+        (prefix, scope) in prop::sample::select(vec![
+            ("g", json!({})),
+            ("s", json!({"service": "s"})),
+            ("r", json!({"route": "r"})),
+            ("c", json!({"consumer": "custom_id=c"})),
+        ]),
+        number in 0..4,
+        note in "[a-z#:' \n\u{85}é]{0,8}",
+    ) {
+        let edit = put(&format!("{prefix}{number}"), scope, &note);
         match edit.apply(&text) {
-            Err(why) => prop_assert!(text.contains("*shared"), "{why}:\n{text}"),
-            Ok(_) => drop(there_and_back(&text, &edit)),
+            // Only a list that is shared through an alias may be rejected.
+            Err(error) => prop_assert!(text.contains("*shared"), "{error}:\n{text}"),
+            Ok(_) => drop(assert_edit_round_trips(&text, &edit)),
         }
     }
 }

@@ -9,14 +9,14 @@ use proptest::prelude::*;
 use super::{cases, env};
 
 /// Far more than any of these needs on a busy machine, and far less than a reader takes that repeats its work.
-const QUICK: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-fn quickly(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
+fn read_within_time_limit(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
     let start = Instant::now();
     let result = read(&[Source { name: "f", bytes }], &env);
     let beginning = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);
     assert!(
-        start.elapsed() < QUICK,
+        start.elapsed() < TIME_LIMIT,
         "{beginning}… took {:?}",
         start.elapsed()
     );
@@ -25,23 +25,29 @@ fn quickly(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
 
 #[test]
 fn bombs_of_anchors_and_shared_configurations_are_rejected() {
-    let mut laughs = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
+    // Each anchor repeats the previous one ten times.
+    let mut nested_anchors = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
     for level in 1..20 {
         let before = format!("*a{}, ", level - 1).repeat(10);
-        laughs += &format!("a{level}: &a{level} [{before}]\n");
+        nested_anchors += &format!("a{level}: &a{level} [{before}]\n");
     }
-    let shared = format!(
+
+    // 5,000 plugins share a configuration of 5,000 values.
+    let shared_config = format!(
         "_format_version: \"3.0\"\n_plugin_configs: {{p: {{x: [{}]}}}}\nplugins:\n",
         "1, ".repeat(5000)
     );
-    let shared = shared + &"- {name: x, _config: p}\n".repeat(5000);
-    let merged = format!(
+    let shared_config = shared_config + &"- {name: x, _config: p}\n".repeat(5000);
+
+    // 5,000 maps merge a map of 5,000 keys.
+    let merge_keys = format!(
         "a: &a {{{}}}\nb:\n",
         (0..5000).map(|i| format!("k{i}: 1, ")).collect::<String>()
     );
-    let merged = merged + &"- <<: *a\n".repeat(5000);
-    for text in [laughs, shared, merged] {
-        let problems = quickly(text.as_bytes()).unwrap_err();
+    let merge_keys = merge_keys + &"- <<: *a\n".repeat(5000);
+
+    for text in [nested_anchors, shared_config, merge_keys] {
+        let problems = read_within_time_limit(text.as_bytes()).unwrap_err();
         assert!(
             problems[0].message.contains("a million copies"),
             "{problems:?}"
@@ -65,7 +71,7 @@ fn deep_nesting_is_rejected_without_overflowing_the_stack() {
         block,
         chain,
     ] {
-        let problems = quickly(text.as_bytes()).unwrap_err();
+        let problems = read_within_time_limit(text.as_bytes()).unwrap_err();
         assert!(problems[0].message.contains("100 levels"), "{problems:?}");
     }
 }
@@ -99,8 +105,8 @@ fn long_repetitions_end_quickly() {
         "---\n",
         "<<: {a: 1}\n",
     ] {
-        let _ = quickly(piece.repeat(10_000).as_bytes());
-        let _ = quickly(
+        let _ = read_within_time_limit(piece.repeat(10_000).as_bytes());
+        let _ = read_within_time_limit(
             format!(
                 "_format_version: \"3.0\"\nplugins:\n{}",
                 piece.repeat(10_000)
@@ -116,7 +122,10 @@ fn a_file_with_a_mistake_in_every_line_gives_a_readable_number_of_problems() {
         "_format_version: \"3.0\"\nplugins:\n{}",
         "- nme: x\n".repeat(1000)
     );
-    assert_eq!(quickly(text.as_bytes()).unwrap_err().len(), 100);
+    assert_eq!(
+        read_within_time_limit(text.as_bytes()).unwrap_err().len(),
+        100
+    );
 }
 
 /// Pieces of real files in any order get further into the reader than random bytes.
@@ -168,15 +177,17 @@ proptest! {
 
     #[test]
     fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
-        let _ = quickly(&bytes);
+        let _ = read_within_time_limit(&bytes);
     }
 
     #[test]
     fn random_pieces_of_files_never_panic(text in pieces()) {
-        if let Err(problems) = quickly(text.as_bytes()) {
+        if let Err(problems) = read_within_time_limit(text.as_bytes()) {
             prop_assert!(!problems.is_empty());
             let lines = text.replace('\r', "\n").split('\n').count();
-            prop_assert!(problems.iter().all(|problem| (1..=lines).contains(&problem.place.line)), "{:?}", problems);
+            for problem in &problems {
+                prop_assert!((1..=lines).contains(&problem.place.line), "{:?}", problems);
+            }
         }
     }
 }

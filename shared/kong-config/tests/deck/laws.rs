@@ -1,18 +1,18 @@
-//! What holds for all entries.
+//! Property tests: any entries can be written as a decK file and read back unchanged.
 
 use std::collections::BTreeSet;
 
 use kctl_kong_config::deck::{Source, read, write};
 use kctl_kong_config::{Entry, PackedJson, Scope};
 use proptest::collection::{btree_set, vec};
-use proptest::option::of;
+use proptest::option::of as optional;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use super::cases;
 
 /// Text that is hard to write: look-alikes of other types, YAML's syntax, blanks, lines and special characters.
-fn text() -> impl Strategy<Value = String> {
+fn any_text() -> impl Strategy<Value = String> {
     let pieces = vec(
         prop_oneof![
             Just("\n"),
@@ -84,48 +84,48 @@ fn text() -> impl Strategy<Value = String> {
     ]
 }
 
-fn value() -> impl Strategy<Value = Value> {
+fn any_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
         any::<i64>().prop_map(Value::from),
         any::<u64>().prop_map(Value::from),
         any::<f64>().prop_map(Value::from),
-        text().prop_map(Value::from),
+        any_text().prop_map(Value::from),
     ];
     leaf.prop_recursive(5, 24, 4, |inner| {
         prop_oneof![
             vec(inner.clone(), 0..4).prop_map(Value::from),
-            vec((text(), inner), 0..4)
+            vec((any_text(), inner), 0..4)
                 .prop_map(|fields| Value::Object(fields.into_iter().collect())),
         ]
     })
 }
 
-fn map() -> impl Strategy<Value = Map<String, Value>> {
-    vec((text(), value()), 0..5).prop_map(|fields| fields.into_iter().collect())
+fn any_map() -> impl Strategy<Value = Map<String, Value>> {
+    vec((any_text(), any_value()), 0..5).prop_map(|fields| fields.into_iter().collect())
 }
 
-fn name() -> impl Strategy<Value = String> {
-    prop_oneof![4 => "[a-z0-9._ -]{1,12}".prop_map(|name| name), 1 => text()]
+fn any_name() -> impl Strategy<Value = String> {
+    prop_oneof![4 => "[a-z0-9._ -]{1,12}".prop_map(|name| name), 1 => any_text()]
         .prop_filter("names are not empty", |name| !name.is_empty())
 }
 
-fn tag() -> impl Strategy<Value = String> {
-    name().prop_map(|name| name.replace([',', '/'], "+"))
+fn any_tag() -> impl Strategy<Value = String> {
+    any_name().prop_map(|name| name.replace([',', '/'], "+"))
 }
 
 prop_compose! {
-    fn entry()(
-        name in name(),
-        id in of(name()),
-        scope in (of(name()), of(name()), of(name()), of(name())),
-        instance_name in of(name()),
-        config in map(),
+    fn any_entry()(
+        name in any_name(),
+        id in optional(any_name()),
+        scope in (optional(any_name()), optional(any_name()), optional(any_name()), optional(any_name())),
+        instance_name in optional(any_name()),
+        config in any_map(),
         enabled in any::<bool>(),
-        protocols in of(btree_set(name(), 0..3)),
-        tags in btree_set(tag(), 0..3),
-        ordering in of(map()),
+        protocols in optional(btree_set(any_name(), 0..3)),
+        tags in btree_set(any_tag(), 0..3),
+        ordering in optional(any_map()),
     ) -> Entry {
         let (service, route, consumer, consumer_group) = scope;
         let scope = Scope { service, route, consumer, consumer_group };
@@ -135,8 +135,8 @@ prop_compose! {
 }
 
 /// Entries with different scopes, as Kong requires, each with the tags that select them.
-fn entries() -> impl Strategy<Value = (Vec<Entry>, BTreeSet<String>)> {
-    (vec(entry(), 0..5), btree_set(tag(), 0..3)).prop_map(|(mut entries, select_tags)| {
+fn any_entries() -> impl Strategy<Value = (Vec<Entry>, BTreeSet<String>)> {
+    (vec(any_entry(), 0..5), btree_set(any_tag(), 0..3)).prop_map(|(mut entries, select_tags)| {
         let mut scopes = BTreeSet::new();
         entries.retain(|entry| scopes.insert((entry.name.clone(), entry.scope.clone())));
         for entry in &mut entries {
@@ -146,7 +146,7 @@ fn entries() -> impl Strategy<Value = (Vec<Entry>, BTreeSet<String>)> {
     })
 }
 
-fn in_order(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn sorted(mut entries: Vec<Entry>) -> Vec<Entry> {
     entries.sort_by(|a, b| (&a.name, &a.scope).cmp(&(&b.name, &b.scope)));
     entries
 }
@@ -155,26 +155,26 @@ proptest! {
     #![proptest_config(cases(150))]
 
     #[test]
-    fn reading_what_was_written_gives_the_same((entries, select_tags) in entries()) {
+    fn reading_what_was_written_gives_the_same((entries, select_tags) in any_entries()) {
         let text = write(&entries, &select_tags);
         let file = read(&[Source { name: "f", bytes: text.as_bytes() }], &|_| None);
         let file = file.map_err(|problems| TestCaseError::fail(format!("{problems:#?}\n{text}")))?;
-        let again: Vec<Entry> = file.entries.into_iter().map(|located| located.entry).collect();
-        prop_assert_eq!(in_order(again), in_order(entries), "{}", text);
+        let read_back: Vec<Entry> = file.entries.into_iter().map(|located| located.entry).collect();
+        prop_assert_eq!(sorted(read_back), sorted(entries), "{}", text);
         prop_assert_eq!(file.select_tags, select_tags);
     }
 
-    /// decK and Kong use libyaml, or a translation of it, and serde_norway does too.
     #[test]
-    fn packing_changes_neither_values_nor_their_text(mut config in map(), number: f64) {
+    fn packing_changes_neither_values_nor_their_text(mut config in any_map(), number: f64) {
         config.insert("number".into(), json!(number));
         let packed = PackedJson::from(config.clone());
         prop_assert_eq!(serde_json::to_string(&packed).unwrap(), serde_json::to_string(&config).unwrap());
         prop_assert_eq!(packed.unpack(), config);
     }
 
+    /// decK and Kong use libyaml, or a translation of it, and serde_norway does too.
     #[test]
-    fn libyaml_reads_what_was_written(config in map()) {
+    fn libyaml_reads_what_was_written(config in any_map()) {
         let entry = Entry {
             name: "x".to_owned(), id: None, scope: Scope::default(), instance_name: None, config: config.clone().into(),
             enabled: true, protocols: None, tags: BTreeSet::new(), ordering: None,
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn the_order_of_entries_and_fields_does_not_matter((mut entries, select_tags) in entries()) {
+    fn the_order_of_entries_and_fields_does_not_matter((mut entries, select_tags) in any_entries()) {
         let text = write(&entries, &select_tags);
         entries.reverse();
         for entry in &mut entries {

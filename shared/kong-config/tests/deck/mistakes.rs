@@ -1,15 +1,31 @@
-//! Files that cannot be used, and what the user reads about them.
+//! Tests the code, line and message with which invalid decK files are rejected.
 
 use kctl_kong_config::deck::{Source, read};
 
-use super::{env, read_all, read_one, read_plugins, told};
+use super::{env, problem_lines, read_all, read_one, read_plugins};
 
 #[test]
 fn all_problems_are_reported_at_once() {
-    let problems = told(read_one(
-        "_format_version: \"3.0\"\n_info: {select_tag: [a], select_tags: ['a,b']}\nplugin: []\nplugins:\n\
-         - nmae: x\n- name: x\n  id: 5\n  enabled: maybe\n  protocols: http\n  tags: ['']\n  \
-         config: [1]\n  condition: x\nservices:\n- name: s\n  plugin: []\n  plugins:\n  - {name: x, service: t}\n- plugins: [{name: x}, {name: }]\n",
+    let problems = problem_lines(read_one(
+        r#"_format_version: "3.0"
+_info: {select_tag: [a], select_tags: ['a,b']}
+plugin: []
+plugins:
+- nmae: x
+- name: x
+  id: 5
+  enabled: maybe
+  protocols: http
+  tags: ['']
+  config: [1]
+  condition: x
+services:
+- name: s
+  plugin: []
+  plugins:
+  - {name: x, service: t}
+- plugins: [{name: x}, {name: }]
+"#,
     ));
     assert_eq!(
         problems,
@@ -97,20 +113,24 @@ fn broken_yaml_is_explained_in_plain_words() {
         ),
     ] {
         let problems = read_one(text).unwrap_err();
-        assert_eq!(
-            (problems[0].message.as_str(), problems[0].place.line),
-            (message, line),
-            "{text}"
-        );
+        assert_eq!(problems[0].message, message, "{text}");
+        assert_eq!(problems[0].place.line, line, "{text}");
         assert!(problems.iter().all(|problem| !problem.hint.is_empty()));
     }
 }
 
 #[test]
 fn values_that_decks_and_kongs_readers_understand_differently_need_quotes() {
-    let problems = told(read_plugins(
-        "- name: x\n  config:\n    axis: y\n    account: 123456789012345678901234567890\n    no: 1\n    1.10: 1\n    \
-         200: ok\n",
+    let problems = problem_lines(read_plugins(
+        "\
+- name: x
+  config:
+    axis: y
+    account: 123456789012345678901234567890
+    no: 1
+    1.10: 1
+    200: ok
+",
     ));
     assert_eq!(
         problems,
@@ -126,7 +146,7 @@ fn values_that_decks_and_kongs_readers_understand_differently_need_quotes() {
 
 #[test]
 fn files_that_contradict_each_other_are_reported() {
-    let problems = told(read_all(&[
+    let problems = problem_lines(read_all(&[
         (
             "a.yml",
             "_format_version: \"3.0\"\n_workspace: one\n_plugin_configs: {p: {}}\n",
@@ -149,7 +169,7 @@ fn files_that_contradict_each_other_are_reported() {
 
 #[test]
 fn kctls_own_extension_is_strict() {
-    let problems = told(read_one(
+    let problems = problem_lines(read_one(
         "_format_version: \"3.0\"\n_kctl:\n  plugin: []\n  plugins:\n  - {name: x, verson: 1}\n  - version: 1\n",
     ));
     assert_eq!(
@@ -169,9 +189,13 @@ fn other_encodings_are_rejected_with_the_line() {
         bytes: b"_format_version: \"3.0\"\n# caf\xe9\n",
     };
     assert_eq!(
-        told(read(&[source], &env)),
+        problem_lines(read(&[source], &env)),
         ["CONFIG_FILE_INVALID latin1.yml:2: the file is not UTF-8 text"]
     );
+}
+
+#[test]
+fn an_empty_list_of_files_is_rejected() {
     assert_eq!(
         read(&[], &env).unwrap_err().len(),
         1,

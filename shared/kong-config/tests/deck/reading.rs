@@ -1,4 +1,4 @@
-//! Files that are fine.
+//! Tests the entries, scopes and line numbers that valid decK files are read as.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{env, read_all, read_one, read_plugins};
 
-const TEAM: &str = r#"_format_version: "3.0"
+const TEAM_FILE: &str = r#"_format_version: "3.0"
 _info:
   select_tags: [team-a]
   default_lookup_tags: {services: [platform]}
@@ -62,6 +62,7 @@ upstreams:
 - {name: billing.internal, targets: [{target: "10.0.0.1:80"}]}
 "#;
 
+/// The scope of each entry, abbreviated: `s=billing c=ana` is service `billing` with consumer `ana`.
 fn scopes(file: &DeckContents) -> Vec<String> {
     let scope = |scope: &Scope| {
         let fields = [
@@ -83,7 +84,7 @@ fn scopes(file: &DeckContents) -> Vec<String> {
 
 #[test]
 fn plugins_are_found_at_the_top_and_under_every_parent() {
-    let file = read_one(TEAM).unwrap();
+    let file = read_one(TEAM_FILE).unwrap();
     let route = "r=11111111-2222-4333-8444-555555555555";
     assert_eq!(
         scopes(&file),
@@ -97,6 +98,11 @@ fn plugins_are_found_at_the_top_and_under_every_parent() {
             "g=gold"
         ]
     );
+}
+
+#[test]
+fn the_header_and_the_fields_of_plugins_are_read() {
+    let file = read_one(TEAM_FILE).unwrap();
     assert_eq!(file.workspace.as_deref(), Some("shop"));
     assert_eq!(file.select_tags, BTreeSet::from(["team-a".to_owned()]));
     assert!(
@@ -106,6 +112,11 @@ fn plugins_are_found_at_the_top_and_under_every_parent() {
     );
     assert_eq!(file.entries[1].entry.tags.len(), 2);
     assert!(!file.entries[1].entry.enabled);
+}
+
+#[test]
+fn other_entities_are_only_counted() {
+    let file = read_one(TEAM_FILE).unwrap();
     let others = [
         ("consumer_groups", 1),
         ("consumers", 1),
@@ -123,7 +134,7 @@ fn plugins_are_found_at_the_top_and_under_every_parent() {
 
 #[test]
 fn shared_configurations_fill_what_a_plugin_leaves_open() {
-    let file = read_one(TEAM).unwrap();
+    let file = read_one(TEAM_FILE).unwrap();
     let expected =
         json!({"minute": 9, "redis": {"host": "redis.internal", "port": 6380}, "headers": ["c"]});
     assert_eq!(file.entries[0].entry.config.to_value(), expected);
@@ -131,18 +142,16 @@ fn shared_configurations_fill_what_a_plugin_leaves_open() {
 
 #[test]
 fn versions_of_wanted_plugins_are_taken_as_they_are_written() {
-    let plugins = read_one(TEAM).unwrap().plugins;
+    let plugins = read_one(TEAM_FILE).unwrap().plugins;
     assert_eq!(plugins[0].version.as_deref(), Some("1.10"));
     assert_eq!(plugins[0].source.as_deref(), Some("../stamp"));
-    assert_eq!(
-        (plugins[0].place.line, plugins[1].name.as_str()),
-        (8, "rate-limiting")
-    );
+    assert_eq!(plugins[0].place.line, 8);
+    assert_eq!(plugins[1].name, "rate-limiting");
 }
 
 #[test]
 fn every_field_has_its_line() {
-    let file = read_one(TEAM).unwrap();
+    let file = read_one(TEAM_FILE).unwrap();
     let line = |entry: usize, field: &str| file.entries[entry].place_of(field).line;
     assert_eq!(file.entries[0].place.line, 16);
     assert_eq!(line(0, "config.minute"), 19);
@@ -188,12 +197,37 @@ fn several_files_are_one_configuration() {
 fn a_declarative_file_of_kong_is_read_too() {
     // As `kong config db_export` writes it.
     let file = read_one(
-        "_format_version: '3.0'\n_transform: false\n_comment: exported\n_ignore: [x]\nplugins:\n\
-         - config: {minute: 5, redis: ~}\n  consumer: ~\n  created_at: 1\n  enabled: true\n  \
-         id: 4726a05a-d550-537e-9fc3-a07c7a1188c7\n  instance_name: ~\n  name: limit\n  ordering: ~\n  \
-         partials: ~\n  protocols:\n  - http\n  - https\n  route: ~\n  service: 356ebaf8-b7af-5cba-99a1-f392e34730ab\n  \
-         tags: ~\n  updated_at: 1\n  ws_id: x\nacme_storage:\n- key: k\nparameters: []\n\
-         certificates:\n- cert: x\n  services:\n  - {name: tls, plugins: [{name: limit}]}\n",
+        "\
+_format_version: '3.0'
+_transform: false
+_comment: exported
+_ignore: [x]
+plugins:
+- config: {minute: 5, redis: ~}
+  consumer: ~
+  created_at: 1
+  enabled: true
+  id: 4726a05a-d550-537e-9fc3-a07c7a1188c7
+  instance_name: ~
+  name: limit
+  ordering: ~
+  partials: ~
+  protocols:
+  - http
+  - https
+  route: ~
+  service: 356ebaf8-b7af-5cba-99a1-f392e34730ab
+  tags: ~
+  updated_at: 1
+  ws_id: x
+acme_storage:
+- key: k
+parameters: []
+certificates:
+- cert: x
+  services:
+  - {name: tls, plugins: [{name: limit}]}
+",
     );
     let file = file.unwrap();
     let entry = &file.entries[0].entry;
@@ -229,9 +263,8 @@ fn a_file_means_the_same_however_it_was_saved() {
         text.replace('\n', "\r\n").into_bytes(),
         utf16(&format!("\u{feff}{}", text.replace('\n', "\r\n"))),
         format!("---\n{text}...\n").into_bytes(),
-        format!("# comment\n\n%YAML 1.1\n---\n{text}---\n")
-            .replace("# comment\n\n", "")
-            .into_bytes(),
+        format!("%YAML 1.1\n---\n{text}---\n").into_bytes(),
+        // Trailing spaces, except in the text block, where they would be part of the value.
         text.replace("\n", "   \n")
             .replace("|   ", "|")
             .replace("a   ", "a")
@@ -253,8 +286,18 @@ fn a_file_means_the_same_however_it_was_saved() {
 #[test]
 fn anchors_and_merge_keys_are_followed() {
     let file = read_plugins(
-        "- name: a\n  config: &base {x: 1, deep: &deep {z: [1]}}\n- name: b\n  config:\n    <<: *base\n    x: 2\n\
-         - name: c\n  config:\n    <<: [*deep, *base]\n    again: *deep\n",
+        "\
+- name: a
+  config: &base {x: 1, deep: &deep {z: [1]}}
+- name: b
+  config:
+    <<: *base
+    x: 2
+- name: c
+  config:
+    <<: [*deep, *base]
+    again: *deep
+",
     );
     let entries = file.unwrap().entries;
     assert_eq!(
@@ -271,7 +314,7 @@ fn anchors_and_merge_keys_are_followed() {
 }
 
 #[test]
-fn references_have_three_forms() {
+fn a_reference_is_text_or_a_map_with_name_or_id() {
     let id = "11111111-2222-4333-8444-555555555555";
     for (written, expected) in [
         ("0042".to_owned(), "0042"),

@@ -1,57 +1,71 @@
-//! Files of several teams, and other spellings of the same thing.
+//! Tests less common input: files of several teams, alternative spellings, and repeated long text.
 
+use kctl_kong_config::deck::DeckContents;
 use kctl_kong_config::declarative::{self, Entities, Schemas, differences};
 
-use super::{read_all, read_one, read_plugins, told};
+use super::{problem_lines, read_all, read_one, read_plugins};
 
-fn tags(files: &[&str]) -> (Vec<String>, bool) {
+/// Reads the files together with one that has the format version.
+fn read_files(files: &[&str]) -> DeckContents {
     let files: Vec<_> = files
         .iter()
         .chain(&["_format_version: '3.0'"])
         .map(|text| ("f.yml", *text))
         .collect();
-    let file = read_all(&files).unwrap();
-    let tags = file
+    read_all(&files).unwrap()
+}
+
+/// The tags of each entry, concatenated.
+fn tags(contents: &DeckContents) -> Vec<String> {
+    contents
         .entries
         .iter()
-        .map(|located| located.entry.tags.iter().cloned().collect());
-    (tags.collect(), file.prune_conflict.is_none())
+        .map(|located| located.entry.tags.iter().cloned().collect())
+        .collect()
+}
+
+const RED_HEADER: &str = "_info: {select_tags: [red]}\n";
+const BLUE_HEADER: &str = "_info: {select_tags: [blue]}\n";
+const PLUGIN: &str = "plugins: [{name: acl}]";
+
+#[test]
+fn select_tags_stay_with_a_file_that_has_plugins() {
+    let red_file = format!("{RED_HEADER}{PLUGIN}");
+    let blue_file = format!("{BLUE_HEADER}{PLUGIN}");
+
+    let two_teams = read_files(&[&red_file, &blue_file]);
+    assert_eq!(tags(&two_teams), ["red", "blue"]);
+    assert!(two_teams.prune_conflict.is_some());
+
+    let one_untagged = read_files(&[&red_file, PLUGIN]);
+    assert_eq!(tags(&one_untagged), ["red", ""]);
+    assert!(one_untagged.prune_conflict.is_some());
 }
 
 #[test]
-fn select_tags_stay_with_their_file_unless_it_has_nothing_else() {
-    let red = "_info: {select_tags: [red]}\n";
-    let blue = "_info: {select_tags: [blue]}\n";
-    let plain = "plugins: [{name: acl}]";
-    let [of_red, of_blue] = [red, blue].map(|info| format!("{info}{plain}"));
+fn an_untagged_file_inherits_the_tags_of_a_header_only_file() {
+    let contents = read_files(&[PLUGIN, RED_HEADER, &format!("{RED_HEADER}{PLUGIN}")]);
+    assert_eq!(tags(&contents), ["red", "red"]);
+    assert_eq!(contents.prune_conflict, None);
+}
 
-    assert_eq!(
-        tags(&[&of_red, &of_blue]),
-        (vec!["red".into(), "blue".into()], false)
-    );
-    assert_eq!(
-        tags(&[&of_red, plain]),
-        (vec!["red".into(), String::new()], false)
-    );
-    assert_eq!(
-        tags(&[plain, red, &of_red]),
-        (vec!["red".into(), "red".into()], true)
-    );
-    let unclear = read_all(&[
-        ("a", red),
-        ("b", blue),
-        ("c", plain),
+#[test]
+fn inheriting_from_two_different_headers_is_rejected() {
+    let result = read_all(&[
+        ("a", RED_HEADER),
+        ("b", BLUE_HEADER),
+        ("c", PLUGIN),
         ("d", "_format_version: '3.0'"),
     ]);
-    assert!(told(unclear)[0].contains("select_tags"));
+    assert!(problem_lines(result)[0].contains("select_tags"));
 }
 
 #[test]
 fn empty_lists_and_maps_stand_for_each_other() {
-    let odd = "- {name: acl, config: [], tags: {}, ordering: []}\n_info: []\n_plugin_configs: []\n\
+    let swapped = "- {name: acl, config: [], tags: {}, ordering: []}\n_info: []\n_plugin_configs: []\n\
         routes: {}\nservices: [{name: s, plugins: {}, routes: {}}]\n";
     assert_eq!(
-        read_plugins(odd).unwrap().entries[0].entry,
+        read_plugins(swapped).unwrap().entries[0].entry,
         read_plugins("- {name: acl, ordering: {}}").unwrap().entries[0].entry
     );
 }
@@ -87,13 +101,17 @@ fn copies_of_long_text_are_limited() {
         ),
     ] {
         let text = format!("_format_version: '3.0'\n{start}{}", repeated.repeat(700));
-        assert!(told(read_one(&text))[0].contains("64 MB"), "{repeated}");
+        assert!(
+            problem_lines(read_one(&text))[0].contains("64 MB"),
+            "{repeated}"
+        );
+        // Of these ways to copy, Kong's own format has only aliases.
         assert_eq!(declarative::read(&text).is_err(), repeated.contains('*'));
     }
 }
 
 #[test]
-fn what_kong_makes_of_a_file_is_no_difference_from_it() {
+fn kongs_own_rewrites_of_a_file_are_no_differences() {
     let file = "_format_version: '2.1'
 services: [{url: 'https://up/v1', tags: ['1e5'], routes: [{paths: [/a, /b$]}, {protocols: [grpc]}]}]
 upstreams: [{name: up, algorithm: round-robin, hash_on: ip, targets: [{target: a}, {target: 'b:1'}]}]
@@ -109,20 +127,26 @@ certificates: [{id: x, key: resolved}]
 snis: [{certificate: x, name: a.test}]
 consumers: [{id: c, username: ana}]
 basicauth_credentials: [{consumer: c, password: c3a0759193588607186ad63edccccbc67b102711}]";
-    let found = |file: &str| {
+    let describe_differences = |file: &str| {
         let [file, running] = [file, running].map(|text| declarative::read(text).unwrap());
-        let found = differences(
+        let differences = differences(
             &Entities::new(&file),
             &Entities::new(&running),
             &Schemas::default(),
         );
-        found.iter().map(ToString::to_string).collect::<String>()
+        differences
+            .iter()
+            .map(ToString::to_string)
+            .collect::<String>()
     };
 
-    assert_eq!(found(file), "");
-    assert!(found(&file.replace("pw", "other")).ends_with("of consumer ana differs in password"));
+    assert_eq!(describe_differences(file), "");
+    assert!(
+        describe_differences(&file.replace("pw", "other"))
+            .ends_with("of consumer ana differs in password")
+    );
     assert_eq!(
-        found(&file.replace("{target: a}, ", "")),
+        describe_differences(&file.replace("{target: a}, ", "")),
         "one of the targets of upstream up is only in Kong"
     );
 }

@@ -1,12 +1,19 @@
-//! Values from the environment.
+//! Tests `${{ env "DECK_…" }}` expressions in decK files. [`super::env`] defines the variables.
 
-use super::{read_plugins, told};
+use super::{problem_lines, read_plugins};
 
 #[test]
 fn expressions_are_evaluated_before_yaml_is_read() {
     let file = read_plugins(
-        "- name: x\n  enabled: ${{ env \"DECK_TLS\" | toBool }}\n  config:\n    key: '${{ env \"DECK_KEY\" }}'\n    \
-         port: ${{ env \"DECK_PORT\" | toInt }}\n    cert: |\n      ${{ env \"DECK_CERT\" | indent 6 }}\n    last: 1\n",
+        r#"- name: x
+  enabled: ${{ env "DECK_TLS" | toBool }}
+  config:
+    key: '${{ env "DECK_KEY" }}'
+    port: ${{ env "DECK_PORT" | toInt }}
+    cert: |
+      ${{ env "DECK_CERT" | indent 6 }}
+    last: 1
+"#,
     );
     let located = &file.unwrap().entries[0];
     assert!(located.entry.enabled);
@@ -25,8 +32,12 @@ fn expressions_are_evaluated_before_yaml_is_read() {
 
 #[test]
 fn unset_variables_are_all_reported_with_their_lines() {
-    let problems = told(read_plugins(
-        "- name: ${{ env \"DECK_A\" }}\n  id: ${{ env \"DECK_B\" }}\n- name: ${{ env \"DECK_C\" }}\n  nme: x\n",
+    let problems = problem_lines(read_plugins(
+        r#"- name: ${{ env "DECK_A" }}
+  id: ${{ env "DECK_B" }}
+- name: ${{ env "DECK_C" }}
+  nme: x
+"#,
     ));
     assert_eq!(
         problems,
@@ -41,7 +52,7 @@ fn unset_variables_are_all_reported_with_their_lines() {
 
 #[test]
 fn an_empty_variable_does_not_make_a_plugin_global() {
-    let problems = told(read_plugins(
+    let problems = problem_lines(read_plugins(
         "- name: x\n  service: ${{ env \"DECK_EMPTY\" }}\n",
     ));
     assert_eq!(

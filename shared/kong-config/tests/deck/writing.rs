@@ -1,4 +1,4 @@
-//! The files that kctl writes.
+//! Tests the exact text of the decK files that kctl writes.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use kctl_kong_config::deck::write;
 use super::read_one;
 
 #[test]
-fn a_written_file_is_easy_to_read() {
+fn entries_are_written_sorted_and_with_only_the_necessary_quotes() {
     let text = r#"_format_version: "3.0"
 _info:
   select_tags:
@@ -59,7 +59,7 @@ plugins:
 }
 
 #[test]
-fn nothing_to_write_is_a_file_without_plugins() {
+fn no_entries_give_an_empty_plugin_list() {
     assert_eq!(
         write(&[], &BTreeSet::new()),
         "_format_version: \"3.0\"\nplugins: []\n"

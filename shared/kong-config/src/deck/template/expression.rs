@@ -1,4 +1,7 @@
-//! The inside of `${{ … }}`: the functions that decK offers, in the syntax of Go's templates.
+//! Evaluates one expression, such as `${{ env "DECK_PORT" | toInt }}`.
+//!
+//! It supports decK's functions in the syntax of Go's templates. The text is split into tokens,
+//! which are evaluated directly; the result of a call is again a `Text` or `Number` token.
 
 use super::Env;
 
@@ -6,12 +9,12 @@ use super::Env;
 const PREFIX: &str = "DECK_";
 
 /// Real expressions have a function, two arguments and a pipe or two.
-const MAX_WORDS: usize = 64;
+const MAX_TOKENS: usize = 64;
 
 /// Wider indentation than any YAML file has.
 const MAX_INDENT: i64 = 1000;
 
-const FUNCTIONS: &str =
+const USAGE_HINT: &str =
     "use env, toBool, toInt, toFloat or indent, for example ${{ env \"DECK_PORT\" | toInt }}";
 
 /// Why an expression has no value. Neither text contains a value from the environment.
@@ -21,7 +24,7 @@ pub(super) struct ExpressionError {
     pub hint: String,
 }
 
-fn failed(message: impl Into<String>, hint: impl Into<String>) -> ExpressionError {
+fn error(message: impl Into<String>, hint: impl Into<String>) -> ExpressionError {
     ExpressionError {
         message: message.into(),
         hint: hint.into(),
@@ -29,47 +32,47 @@ fn failed(message: impl Into<String>, hint: impl Into<String>) -> ExpressionErro
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Word {
+enum Token {
     Name(String),
     Text(String),
     Number(i64),
     Pipe,
-    Open,
-    Close,
+    OpenParen,
+    CloseParen,
     End,
 }
 
 /// Evaluates the expression at the beginning of `text`. The length includes the closing `}}`.
 pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
-    let (words, length) = words(text)?;
+    let (tokens, length) = tokenize(text)?;
     let mut expression = Expression {
-        words: words.into_iter(),
+        tokens: tokens.into_iter(),
         env,
     };
-    let value = match expression.pipeline(&Word::End)? {
-        Word::Text(text) => text,
-        Word::Number(number) => number.to_string(),
+    let value = match expression.evaluate_pipeline(&Token::End)? {
+        Token::Text(text) => text,
+        Token::Number(number) => number.to_string(),
         _ => String::new(),
     };
     Ok((value, length))
 }
 
-/// Splits an expression into words, up to and including its `}}`.
-fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
+/// Splits an expression into tokens, up to and including its `}}`. Also returns its length.
+fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
     let unclosed = || {
-        failed(
+        error(
             "an expression has no closing }}",
             "close the expression in the same line",
         )
     };
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     let mut rest = text.strip_prefix("- ").unwrap_or(text);
 
-    while words.len() < MAX_WORDS {
+    while tokens.len() < MAX_TOKENS {
         rest = rest.trim_start_matches([' ', '\t']);
         if let Some(after) = rest.strip_prefix("}}").or_else(|| rest.strip_prefix("-}}")) {
-            words.push(Word::End);
-            return Ok((words, text.len() - after.len()));
+            tokens.push(Token::End);
+            return Ok((tokens, text.len() - after.len()));
         }
 
         let first = rest
@@ -77,48 +80,49 @@ fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
             .next()
             .filter(|c| *c != '\n')
             .ok_or_else(unclosed)?;
-        let (word, length) = match first {
-            '|' => (Word::Pipe, 1),
-            '(' => (Word::Open, 1),
-            ')' => (Word::Close, 1),
+        let (token, length) = match first {
+            '|' => (Token::Pipe, 1),
+            '(' => (Token::OpenParen, 1),
+            ')' => (Token::CloseParen, 1),
             '`' => {
                 let length = rest[1..]
                     .find(['`', '\n'])
-                    .filter(|end| rest[1 + end..].starts_with('`'));
-                let length = length.ok_or_else(unclosed)?;
-                (Word::Text(rest[1..=length].to_owned()), length + 2)
+                    .filter(|end| rest[1 + end..].starts_with('`'))
+                    .ok_or_else(unclosed)?;
+                (Token::Text(rest[1..=length].to_owned()), length + 2)
             }
-            '"' => quoted(rest).ok_or_else(unclosed)?,
+            '"' => read_quoted(rest).ok_or_else(unclosed)?,
             _ => {
                 let end = rest.find(|c: char| !c.is_alphanumeric() && !"_.+-$".contains(c));
-                let word = &rest[..end.unwrap_or(rest.len())];
-                if word.is_empty() {
-                    return Err(failed(
+                let token = &rest[..end.unwrap_or(rest.len())];
+                if token.is_empty() {
+                    return Err(error(
                         format!("an expression cannot contain {first:?}"),
-                        FUNCTIONS,
+                        USAGE_HINT,
                     ));
                 }
                 (
-                    word.parse()
-                        .map_or_else(|_| Word::Name(word.to_owned()), Word::Number),
-                    word.len(),
+                    token
+                        .parse()
+                        .map_or_else(|_| Token::Name(token.to_owned()), Token::Number),
+                    token.len(),
                 )
             }
         };
 
-        words.push(word);
+        tokens.push(token);
         rest = &rest[length..];
     }
-    Err(failed("an expression is too long", FUNCTIONS))
+    Err(error("an expression is too long", USAGE_HINT))
 }
 
 /// Reads a string in double quotes.
-fn quoted(text: &str) -> Option<(Word, usize)> {
+fn read_quoted(text: &str) -> Option<(Token, usize)> {
     let mut value = String::new();
     let mut characters = text.char_indices().skip(1);
     loop {
         match characters.next()? {
-            (at, '"') => return Some((Word::Text(value), at + 1)),
+            (at, '"') => return Some((Token::Text(value), at + 1)),
             (_, '\n') => return None,
             (_, '\\') => value.push(match characters.next()?.1 {
                 'n' => '\n',
@@ -132,111 +136,114 @@ fn quoted(text: &str) -> Option<(Word, usize)> {
 }
 
 struct Expression<'a> {
-    words: std::vec::IntoIter<Word>,
+    tokens: std::vec::IntoIter<Token>,
     env: &'a Env<'a>,
 }
 
 impl Expression<'_> {
     /// Evaluates commands that are joined by `|`; each passes its value on as the last argument of the next.
-    /// The recursion is at most [`MAX_WORDS`] deep.
-    fn pipeline(&mut self, end: &Word) -> Result<Word, ExpressionError> {
-        let mut piped = None;
+    /// The recursion is at most [`MAX_TOKENS`] deep.
+    fn evaluate_pipeline(&mut self, end: &Token) -> Result<Token, ExpressionError> {
+        let mut piped_value = None;
         loop {
             let mut command = Vec::new();
-            let ended = loop {
-                match self.words.next() {
-                    Some(Word::Open) => command.push(self.pipeline(&Word::Close)?),
-                    Some(Word::Pipe) => break false,
-                    Some(word) if word == *end => break true,
-                    None | Some(Word::Close | Word::End) => {
-                        return Err(failed(
+            let is_last_command = loop {
+                match self.tokens.next() {
+                    Some(Token::OpenParen) => {
+                        command.push(self.evaluate_pipeline(&Token::CloseParen)?)
+                    }
+                    Some(Token::Pipe) => break false,
+                    Some(token) if token == *end => break true,
+                    None | Some(Token::CloseParen | Token::End) => {
+                        return Err(error(
                             "the brackets of an expression do not match",
-                            FUNCTIONS,
+                            USAGE_HINT,
                         ));
                     }
-                    Some(word) => command.push(word),
+                    Some(token) => command.push(token),
                 }
             };
-            command.extend(piped);
-            let value = self.call(command)?;
-            if ended {
+            command.extend(piped_value);
+            let value = self.evaluate_command(command)?;
+            if is_last_command {
                 return Ok(value);
             }
-            piped = Some(value);
+            piped_value = Some(value);
         }
     }
 
-    fn call(&self, mut words: Vec<Word>) -> Result<Word, ExpressionError> {
-        if words.is_empty() {
-            return Err(failed("an expression is empty", FUNCTIONS));
+    fn evaluate_command(&self, mut tokens: Vec<Token>) -> Result<Token, ExpressionError> {
+        if tokens.is_empty() {
+            return Err(error("an expression is empty", USAGE_HINT));
         }
-        let arguments = words.split_off(1);
-        match (words.remove(0), arguments.as_slice()) {
-            (Word::Name(function), arguments) => self.function(&function, arguments),
+        let arguments = tokens.split_off(1);
+        match (tokens.remove(0), arguments.as_slice()) {
+            (Token::Name(function), arguments) => self.call_function(&function, arguments),
             (value, []) => Ok(value),
-            _ => Err(failed(
+            _ => Err(error(
                 "an expression has a value where a function belongs",
-                FUNCTIONS,
+                USAGE_HINT,
             )),
         }
     }
 
-    fn function(&self, name: &str, arguments: &[Word]) -> Result<Word, ExpressionError> {
-        let not = |what: &str| {
-            Err(failed(
+    fn call_function(&self, name: &str, arguments: &[Token]) -> Result<Token, ExpressionError> {
+        let wrong_argument = |what: &str| {
+            Err(error(
                 format!("the value that {name} gets is not {what}"),
                 "correct the environment variable",
             ))
         };
 
         match (name, arguments) {
-            ("env", [Word::Text(variable)]) => self.variable(variable).map(Word::Text),
-            ("toBool", [Word::Text(text)]) => match text.as_str() {
-                "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Word::Text("true".to_owned())),
-                "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Word::Text("false".to_owned())),
-                _ => not("true or false"),
+            ("env", [Token::Text(variable)]) => self.read_variable(variable).map(Token::Text),
+            ("toBool", [Token::Text(text)]) => match text.as_str() {
+                "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Token::Text("true".to_owned())),
+                "0" | "f" | "F" | "false" | "FALSE" | "False" => {
+                    Ok(Token::Text("false".to_owned()))
+                }
+                _ => wrong_argument("true or false"),
             },
-            ("toInt", [Word::Text(text)]) => text
+            ("toInt", [Token::Text(text)]) => text
                 .parse()
-                .map(Word::Number)
-                .or_else(|_| not("an integer")),
-            ("toFloat", [Word::Text(text)]) => match text.parse::<f64>() {
+                .map(Token::Number)
+                .or_else(|_| wrong_argument("an integer")),
+            ("toFloat", [Token::Text(text)]) => match text.parse::<f64>() {
                 Ok(number) if number.fract() == 0.0 && number.abs() < 1e6 => {
-                    Ok(Word::Text(format!("{number}")))
+                    Ok(Token::Text(format!("{number}")))
                 }
                 // `{:?}` writes large numbers with an exponent, as Go does.
-                Ok(number) if number.is_finite() => Ok(Word::Text(format!("{number:?}"))),
-                _ => not("a number"),
+                Ok(number) if number.is_finite() => Ok(Token::Text(format!("{number:?}"))),
+                _ => wrong_argument("a number"),
             },
-            ("indent", [Word::Number(width @ 0..=MAX_INDENT), Word::Text(text)]) => {
+            ("indent", [Token::Number(width @ 0..=MAX_INDENT), Token::Text(text)]) => {
                 let width = usize::try_from(*width).unwrap_or_default();
                 let lines = text.matches('\n').count();
                 if lines.saturating_mul(width) > super::MAX_INSERTED {
-                    return not("short enough");
+                    return wrong_argument("short enough");
                 }
-                Ok(Word::Text(
+                Ok(Token::Text(
                     text.replace('\n', &format!("\n{}", " ".repeat(width))),
                 ))
             }
             ("env" | "toBool" | "toInt" | "toFloat" | "indent", _) => {
-                Err(failed(format!("{name} has the wrong arguments"), FUNCTIONS))
+                Err(error(format!("{name} has the wrong arguments"), USAGE_HINT))
             }
-            _ => Err(failed(format!("there is no function {name}"), FUNCTIONS)),
+            _ => Err(error(format!("there is no function {name}"), USAGE_HINT)),
         }
     }
 
-    fn variable(&self, name: &str) -> Result<String, ExpressionError> {
+    fn read_variable(&self, name: &str) -> Result<String, ExpressionError> {
         if !name.starts_with(PREFIX) {
             let message = format!("the environment variable {name} does not begin with {PREFIX}");
-            return Err(failed(message, format!("rename it to {PREFIX}{name}")));
+            return Err(error(message, format!("rename it to {PREFIX}{name}")));
         }
-        let message = || {
-            failed(
+        (self.env)(name).ok_or_else(|| {
+            error(
                 format!("the environment variable {name} is not set"),
                 format!("export {name}=VALUE"),
             )
-        };
-        (self.env)(name).ok_or_else(message)
+        })
     }
 }
 
@@ -244,7 +251,7 @@ impl Expression<'_> {
 mod tests {
     use super::*;
 
-    fn evaluated(text: &str) -> Result<String, String> {
+    fn evaluate_with_test_env(text: &str) -> Result<String, String> {
         let env = |name: &str| {
             let values = [
                 ("DECK_N", "42"),
@@ -260,7 +267,7 @@ mod tests {
         };
         evaluate(text, &env)
             .map(|(value, _)| value)
-            .map_err(|failed| failed.message)
+            .map_err(|error| error.message)
     }
 
     #[test]
@@ -275,7 +282,11 @@ mod tests {
             (r#" indent 2 (env "DECK_L") }}"#, "a\n  b"),
             (r#" "${{ \"}}" }}"#, r#"${{ "}}"#),
         ] {
-            assert_eq!(evaluated(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(
+                evaluate_with_test_env(text).as_deref(),
+                Ok(expected),
+                "{text}"
+            );
         }
     }
 
@@ -314,7 +325,11 @@ mod tests {
             (r#" env 'DECK_N' }}"#, "an expression cannot contain '\\''"),
             (" }}", "an expression is empty"),
         ] {
-            assert_eq!(evaluated(text), Err(expected.to_owned()), "{text}");
+            assert_eq!(
+                evaluate_with_test_env(text),
+                Err(expected.to_owned()),
+                "{text}"
+            );
         }
     }
 }

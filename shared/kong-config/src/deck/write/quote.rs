@@ -1,4 +1,5 @@
-//! Text in YAML: without quotes where every reader takes it for the same text, and in lines where it has lines.
+//! Chooses how to write a string in YAML so that every parser reads the same string back: plain,
+//! in single quotes, in double quotes with escapes, or as a multi-line block.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -6,8 +7,8 @@ use std::fmt::Write;
 use crate::deck::scalar::is_surely_text;
 
 /// Text in one line, with the quotes that it needs.
-pub(super) fn quoted(text: &str) -> Cow<'_, str> {
-    if is_plain(text) {
+pub(super) fn quote_if_needed(text: &str) -> Cow<'_, str> {
+    if can_be_unquoted(text) {
         Cow::Borrowed(text)
     } else if text.contains(['\\', '"'])
         && !text.contains('\'')
@@ -17,20 +18,22 @@ pub(super) fn quoted(text: &str) -> Cow<'_, str> {
         // Regular expressions stay readable.
         Cow::Owned(format!("'{text}'"))
     } else {
-        Cow::Owned(escaped(text))
+        Cow::Owned(double_quote(text))
     }
 }
 
 /// Text with several lines as a block below its key; `None` if that could change it.
-pub(super) fn block(text: &str, indent: usize) -> Option<String> {
+pub(super) fn format_block_scalar(text: &str, indent: usize) -> Option<String> {
     let lines = text.trim_end_matches('\n');
-    let last = lines.rsplit('\n').next().unwrap_or_default();
+    let last_line = lines.rsplit('\n').next().unwrap_or_default();
     // Readers guess the indentation from the first line, and treat a last line of blanks differently.
-    let unclear = lines.starts_with([' ', '\t', '\n']) || last.trim().is_empty();
-    let escape = text.contains(|c: char| c != '\n' && c != '\t' && needs_escape(c));
-    if !text.contains('\n') || unclear || escape || is_template(text) {
+    let is_ambiguous = lines.starts_with([' ', '\t', '\n']) || last_line.trim().is_empty();
+    let has_special_chars = text.contains(|c: char| c != '\n' && c != '\t' && needs_escape(c));
+    if !text.contains('\n') || is_ambiguous || has_special_chars || is_template(text) {
         return None;
     }
+
+    // The indicator tells the reader how many trailing newlines to keep: none, one or all.
     let mut block = String::from(match text.len() - lines.len() {
         0 => "|-\n",
         1 => "|\n",
@@ -48,9 +51,9 @@ fn is_template(text: &str) -> bool {
     text.contains("${{")
 }
 
-fn is_plain(text: &str) -> bool {
-    let first = |c: char| c.is_alphanumeric() || "/_.$^(+\\<;~".contains(c);
-    text.starts_with(first)
+fn can_be_unquoted(text: &str) -> bool {
+    let is_safe_start = |c: char| c.is_alphanumeric() || "/_.$^(+\\<;~".contains(c);
+    text.starts_with(is_safe_start)
         && !text.ends_with([':', ' '])
         && !text.contains(": ")
         && !text.contains(" #")
@@ -68,7 +71,7 @@ pub(super) fn needs_escape(c: char) -> bool {
         )
 }
 
-fn escaped(text: &str) -> String {
+fn double_quote(text: &str) -> String {
     let mut out = String::from("\"");
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {

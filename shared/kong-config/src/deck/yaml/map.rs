@@ -1,41 +1,50 @@
-//! One map while it is read: duplicate keys and merge keys (`<<`).
+//! Builds one YAML map from its keys and values. It reports duplicate keys, and applies the merge
+//! key `<<`, which copies the entries of other maps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::deck::budget::Budget;
 use crate::deck::node::{Key, Kind, Node};
-use crate::deck::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, stop};
+use crate::deck::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, fail};
 
 const MERGE: &str = "<<";
 
 #[derive(Default)]
 pub(super) struct Map {
     entries: Vec<(Key, Node)>,
-    key: Option<(Key, FileLine)>,
-    /// The value of `<<`, and how many keys stand before it.
-    merged: Option<(Node, usize)>,
+    /// A key whose value comes next.
+    pending_key: Option<(Key, FileLine)>,
+    merge: Option<Merge>,
+}
+
+struct Merge {
+    /// The value of `<<`: a map, or a list of maps.
+    value: Node,
+    /// How many keys precede `<<`.
+    position: usize,
 }
 
 impl Map {
     /// Adds the next key or value.
     pub fn add(&mut self, mut node: Node, problems: &mut DeckProblems) -> Result<(), FatalError> {
-        let Some((key, at)) = self.key.take() else {
+        let Some((key, at)) = self.pending_key.take() else {
             let plain = matches!(node.kind, Kind::Plain(_));
             return match node.kind {
                 Kind::Plain(text) | Kind::Text(text) => {
-                    self.key = Some((Key { text, plain }, node.at));
+                    self.pending_key = Some((Key { text, plain }, node.at));
                     Ok(())
                 }
-                Kind::List(_) | Kind::Map(_) => stop(
+                Kind::List(_) | Kind::Map(_) => fail(
                     "a key is a list or a map",
                     "put text that begins with { or [ in quotes",
                 ),
             };
         };
+
         node.at = at;
         if !(key.plain && key.text == MERGE) {
             self.entries.push((key, node));
-        } else if self.merged.is_some() {
+        } else if self.merge.is_some() {
             problems.add(
                 FILE_INVALID,
                 at,
@@ -44,7 +53,10 @@ impl Map {
                 "write << once, with a list: [*a, *b]",
             );
         } else {
-            self.merged = Some((node, self.entries.len()));
+            self.merge = Some(Merge {
+                value: node,
+                position: self.entries.len(),
+            });
         }
         Ok(())
     }
@@ -55,57 +67,73 @@ impl Map {
         budget: &mut Budget,
         problems: &mut DeckProblems,
     ) -> Result<Vec<(Key, Node)>, FatalError> {
-        let mut known: BTreeMap<&str, (usize, u32)> = BTreeMap::new();
+        let positions = self.index_keys(problems);
+        if let Some(merge) = &self.merge {
+            let merged_entries = merge.copy_entries(&positions, budget, problems)?;
+            self.entries.extend(merged_entries);
+        }
+        Ok(self.entries)
+    }
+
+    /// Returns the first position of each key, and reports duplicates.
+    fn index_keys(&self, problems: &mut DeckProblems) -> BTreeMap<&str, usize> {
+        let mut positions = BTreeMap::new();
         for (position, (key, node)) in self.entries.iter().enumerate() {
-            if let Some((_, line)) = known.get(key.text.as_str()) {
+            let first = *positions.entry(key.text.as_str()).or_insert(position);
+            if first != position {
+                let (_, first_value) = &self.entries[first];
+                let line = first_value.at.line;
                 let message = format!("the key {} is already in line {line}", key.text);
                 problems.add(FILE_INVALID, node.at, "", message, "remove one of the two");
-            } else {
-                known.insert(&key.text, (position, node.at.line));
             }
         }
+        positions
+    }
+}
 
-        let Some((merged, before)) = &self.merged else {
-            return Ok(self.entries);
-        };
-        let sources = if merged.is_map() {
-            std::slice::from_ref(merged)
+impl Merge {
+    /// Copies the entries whose keys the map lacks. Among several sources, the first wins.
+    fn copy_entries(
+        &self,
+        own_positions: &BTreeMap<&str, usize>,
+        budget: &mut Budget,
+        problems: &mut DeckProblems,
+    ) -> Result<Vec<(Key, Node)>, FatalError> {
+        let sources = if self.value.is_map() {
+            std::slice::from_ref(&self.value)
         } else {
-            merged.elements()
+            self.value.elements()
         };
-        if sources.is_empty() && !merged.is_null() || !sources.iter().all(Node::is_map) {
-            return stop(
+        let is_scalar = sources.is_empty() && !self.value.is_null();
+        if is_scalar || !sources.iter().all(Node::is_map) {
+            return fail(
                 "<< needs a map or a list of maps",
                 "refer to an anchor of a map: <<: *name",
             );
         }
 
-        let mut added = Vec::new();
+        let mut entries = Vec::new();
+        let mut copied_keys = BTreeSet::new();
         for (key, node) in sources.iter().flat_map(Node::entries) {
-            match known.get(key.text.as_str()) {
-                Some((position, _)) if position < before => {
+            if let Some(&position) = own_positions.get(key.text.as_str()) {
+                if position < self.position {
                     let message = format!(
                         "{} stands before <<, which also sets it; decK uses the merged value",
                         key.text
                     );
                     problems.add(
                         FILE_INVALID,
-                        merged.at,
+                        self.value.at,
                         "",
                         message,
                         "make << the first key of the map",
                     );
                 }
-                Some(_) => {}
-                None => {
-                    budget.copy(node.size().0)?;
-                    known.insert(&key.text, (usize::MAX, 0));
-                    added.push((key.clone(), node.clone()));
-                }
+            } else if copied_keys.insert(&key.text) {
+                budget.charge_copies(node.size().values)?;
+                entries.push((key.clone(), node.clone()));
             }
         }
-
-        self.entries.extend(added);
-        Ok(self.entries)
+        Ok(entries)
     }
 }

@@ -4,7 +4,7 @@ use granit_parser::ErrorKind;
 
 use crate::deck::problem::FatalError;
 
-pub(crate) fn of(kind: &ErrorKind) -> FatalError {
+pub(crate) fn explain(kind: &ErrorKind) -> FatalError {
     use ErrorKind as E;
     let (message, hint) = match kind {
         E::TabNotAllowed
@@ -62,22 +62,29 @@ pub(crate) fn of(kind: &ErrorKind) -> FatalError {
         ),
         E::UnexpectedCharacter { character } => {
             let message = format!("a value cannot begin with {character:?}");
-            return (message, "put the value in quotes");
+            return FatalError {
+                message,
+                hint: "put the value in quotes",
+            };
         }
         other => {
-            return (
-                format!("the file is not valid YAML: {other}"),
-                "compare the line with its neighbours",
-            );
+            return FatalError {
+                message: format!("the file is not valid YAML: {other}"),
+                hint: "compare the line with its neighbours",
+            };
         }
     };
-    (message.to_owned(), hint)
+    FatalError {
+        message: message.to_owned(),
+        hint,
+    }
 }
 
 /// Finds a no-break space after a colon or in the indentation. Text from web pages has them, and nobody can see them.
-pub(super) fn no_break_space(text: &str) -> Option<usize> {
-    let found = |line: &str| {
-        line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
-    };
-    text.lines().position(found).map(|index| index + 1)
+pub(super) fn find_no_break_space(text: &str) -> Option<usize> {
+    text.lines()
+        .position(|line| {
+            line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
+        })
+        .map(|index| index + 1)
 }

@@ -1,0 +1,311 @@
+//! Answers a [`Question`]: what would the request change in Kong, and which set results from it?
+//!
+//! 1. Bring the stored entries up to date: follow renamed objects, and drop the values that the
+//!    running releases have no fields for.
+//! 2. Compare the requested entries and the remaining stored ones with Kong. They are numbered in
+//!    that order, so a number below the count of requested entries belongs to the request.
+//! 3. Keep only the changes that the request causes.
+//! 4. Build the new set, and give it back the values dropped in step 1.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use kctl_shared::codes::Code;
+use serde_json::Value;
+
+use super::{Answer, ConfigSet, KongSnapshot, Listing, Question, set};
+use crate::PackedJson;
+use crate::compare::{Action, Change, Comparison, Input, Row, compare};
+use crate::entry::Entry;
+use crate::problem::EntryProblem;
+use crate::scope::Index;
+use crate::secret::contains_mask;
+
+impl Question {
+    pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
+        let index = Index::new(&kong.objects);
+        self.update_references(kong, &index);
+        let whole_configs = self.fit_to_releases(kong);
+
+        let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
+        entries.extend(self.remaining_stored_entries(&index));
+
+        // A stored entry that Kong cannot accept now must not block a request about other entries.
+        let (mut comparison, skipped) = compare_usable(
+            entries.iter().copied().enumerate().collect(),
+            self.request.entries.len(),
+            &self.stored.owned,
+            kong,
+            self.request.adopt || self.only_shown,
+        );
+        if self.only_shown {
+            ignore_tag_changes(&mut comparison);
+        }
+        self.retain_requested_changes(&mut comparison, &entries);
+
+        let mut set = self.build_set(&entries, &comparison, kong, &index);
+        set.carry_over(&whole_configs, kong);
+        forget_orphans(&mut set, &entries, &skipped, kong);
+
+        let listed = match &self.list {
+            Some(listing) => listing.list_configs(&self.stored, kong, &index),
+            None => Vec::new(),
+        };
+        Answer {
+            comparison,
+            set,
+            listed,
+            unknown_secrets: self.find_unknown_secrets(kong),
+            digest: 0,
+            unusable: skipped
+                .keys()
+                .filter_map(|number| entries[*number].id.clone())
+                .collect(),
+        }
+    }
+
+    /// Follows renamed objects, and forgets entries whose planned id another tool has taken.
+    fn update_references(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
+        let current_set = self.stored.located(kong);
+        let lost_ids = &self.stored.owned - &current_set.owned;
+        self.stored = current_set;
+        self.stored
+            .forget(|entry| entry.id.as_ref().is_some_and(|id| lost_ids.contains(id)));
+
+        if let Some(parents) = &self.request.parents {
+            set::follow_renames(&mut self.request.entries, parents, kong, index);
+        }
+    }
+
+    /// Fits the entries that kctl has stored to the running releases. Returns the whole
+    /// configurations of those that lose values, by id.
+    ///
+    /// A user's new entry stays unchanged, because an unknown field there is a mistake.
+    fn fit_to_releases(&mut self, kong: &KongSnapshot) -> BTreeMap<String, PackedJson> {
+        let is_earlier_revision = self.request.parents.is_some();
+        let earlier_entries = if is_earlier_revision {
+            &mut self.request.entries[..]
+        } else {
+            &mut []
+        };
+
+        let mut whole_configs = BTreeMap::new();
+        for entry in self.stored.entries.iter_mut().chain(earlier_entries) {
+            let id = entry.id.clone().unwrap_or_default();
+            // An entry of the request overrides the stored one with the same id.
+            match entry.fit(&kong.schemas) {
+                Some(config) => whole_configs.insert(id, config),
+                None => whole_configs.remove(&id),
+            };
+        }
+        whole_configs
+    }
+
+    /// The stored entries that the request neither replaces nor drops.
+    fn remaining_stored_entries(&self, index: &Index<'_>) -> Vec<&Entry> {
+        let request = &self.request;
+        let requested_scopes: BTreeSet<_> = request
+            .entries
+            .iter()
+            .map(|entry| (entry.name.as_str(), index.resolved(&entry.scope)))
+            .collect();
+        let requested_ids: BTreeSet<_> = request
+            .entries
+            .iter()
+            .filter_map(|entry| entry.id.as_deref())
+            .collect();
+
+        let mut remaining = Vec::new();
+        for entry in &self.stored.entries {
+            let id = entry.id.as_deref().unwrap_or_default();
+            let is_replaced = requested_ids.contains(id)
+                || requested_scopes.contains(&(entry.name.as_str(), index.resolved(&entry.scope)));
+            let is_pruned = request
+                .prune
+                .as_ref()
+                .is_some_and(|tags| tags.is_subset(&entry.tags));
+            if !is_replaced && !is_pruned && !request.delete.contains(id) {
+                remaining.push(entry);
+            }
+        }
+        remaining
+    }
+
+    /// Drops the changes of the remaining stored entries: they are drift, not part of this request.
+    fn retain_requested_changes(&self, comparison: &mut Comparison, entries: &[&Entry]) {
+        let requested_count = self.request.entries.len();
+        let remaining_ids: BTreeSet<&str> = entries[requested_count..]
+            .iter()
+            .filter_map(|entry| entry.id.as_deref())
+            .collect();
+        comparison.changes.retain(|change| match change.entry {
+            // kctl owns an entity by its id, so a lost tag is no difference.
+            Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
+            Some(number) => number < requested_count,
+            None => !remaining_ids.contains(change.id.as_str()),
+        });
+
+        let changed_count = comparison
+            .changes
+            .iter()
+            .filter(|change| change.entry.is_some())
+            .count();
+        comparison.unchanged = requested_count.saturating_sub(changed_count);
+    }
+
+    /// The new set, with the ids that the comparison chose, and Kong's values in place of masks.
+    fn build_set(
+        &self,
+        entries: &[&Entry],
+        comparison: &Comparison,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> ConfigSet {
+        let live_rows: HashMap<&str, &Row> =
+            kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
+        let new_bodies: HashMap<&str, &PackedJson> = comparison
+            .changes
+            .iter()
+            .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
+            .collect();
+
+        let mut set = ConfigSet {
+            entries: Vec::with_capacity(entries.len()),
+            ..self.stored.clone()
+        };
+        for Change { id, action, .. } in &comparison.changes {
+            set.changed.insert(id.clone());
+            if *action == Action::Delete {
+                set.owned.insert(id.clone());
+            } else if !live_rows.contains_key(id.as_str()) {
+                set.created.insert(id.clone());
+            }
+        }
+
+        for (number, entry) in entries.iter().enumerate() {
+            let mut entry = Entry::clone(entry);
+            if let Some(id) = comparison.ids.get(&number) {
+                entry.id = Some(id.clone());
+                if !entry.scope.is_global() {
+                    set.parents.insert(id.clone(), index.resolved(&entry.scope));
+                }
+                if kong.declarative {
+                    entry.scope = index.portable(&entry.scope);
+                }
+
+                // Save an entity that kctl takes over, so that an undo can restore it.
+                let live_row = live_rows.get(id.as_str());
+                let is_newly_owned = set.owned.insert(id.clone());
+                if is_newly_owned
+                    && let Some(row) = live_row
+                    && let Some(original) = Listing::UNMASKED.export_row(row, kong, index)
+                {
+                    set.adopted.insert(id.clone(), original);
+                }
+
+                // The new body has no masks. Without a change, Kong has the complete values.
+                let new_body = new_bodies.get(id.as_str()).copied();
+                if let Some(body) = new_body.or(live_row.map(|row| &row.fields)) {
+                    unmask_config(&mut entry, body);
+                }
+            }
+            set.entries.push(entry);
+        }
+        set
+    }
+
+    /// One sentence for each secret path that its plugin's schema does not have.
+    fn find_unknown_secrets(&self, kong: &KongSnapshot) -> Vec<String> {
+        let mut messages = Vec::new();
+        for (plugin, paths) in &self.secrets {
+            let Some(schema) = kong.schemas.get(plugin) else {
+                continue;
+            };
+            for path in paths.iter().filter(|path| !schema.has(path)) {
+                messages.push(format!("{plugin} has no field {path}"));
+            }
+        }
+        messages
+    }
+}
+
+/// Compares `wanted` with Kong, but skips entries with a problem if their number is at least
+/// `first_skippable`. Also returns these problems, by entry. Their entities stay unchanged.
+pub fn compare_usable(
+    mut wanted: Vec<(usize, &Entry)>,
+    first_skippable: usize,
+    owned: &BTreeSet<String>,
+    kong: &KongSnapshot,
+    adopt: bool,
+) -> (Comparison, BTreeMap<usize, EntryProblem>) {
+    let mut owned = owned.clone();
+    let mut skipped = BTreeMap::new();
+    loop {
+        let comparison = compare(&Input {
+            wanted: wanted.clone(),
+            live: &kong.rows,
+            schemas: &kong.schemas,
+            objects: &kong.objects,
+            owned: &owned,
+            adopt,
+            delete: true,
+        });
+        let problems: BTreeMap<usize, EntryProblem> = comparison
+            .problems
+            .iter()
+            .filter(|problem| problem.entry >= first_skippable)
+            .map(|problem| (problem.entry, problem.clone()))
+            .collect();
+        if problems.is_empty() {
+            return (comparison, skipped);
+        }
+
+        // Disown the skipped entries, or the next comparison would delete their entities.
+        for (_, entry) in wanted.extract_if(.., |(number, _)| problems.contains_key(number)) {
+            if let Some(id) = &entry.id {
+                owned.remove(id);
+            }
+        }
+        skipped.extend(problems);
+    }
+}
+
+/// For configurations that kctl does not manage: they lack its tag, which is no difference.
+fn ignore_tag_changes(comparison: &mut Comparison) {
+    for change in &mut comparison.changes {
+        change.fields.retain(|field| field.path != "tags");
+    }
+    comparison
+        .changes
+        .retain(|change| change.action != Action::Update || !change.fields.is_empty());
+}
+
+/// Replaces a configuration that contains masks by the one in `body`.
+fn unmask_config(entry: &mut Entry, body: &PackedJson) {
+    if contains_mask(&entry.config.to_value())
+        && let Some(Value::Object(config)) = body.unpack().remove("config")
+    {
+        entry.config = config.into();
+    }
+}
+
+/// Forgets entries whose service, route or consumer is gone. Kong deleted their entities with it.
+fn forget_orphans(
+    set: &mut ConfigSet,
+    entries: &[&Entry],
+    skipped: &BTreeMap<usize, EntryProblem>,
+    kong: &KongSnapshot,
+) {
+    let orphan_ids: BTreeSet<_> = skipped
+        .iter()
+        .filter(|(_, problem)| problem.code == Code::CONFIG_REFERENCE_UNKNOWN)
+        .map(|(number, _)| &entries[*number].id)
+        .collect();
+    // If the entity is still there, its object exists too, and kctl merely may not read it.
+    set.forget(|entry| {
+        orphan_ids.contains(&entry.id)
+            && !kong
+                .rows
+                .iter()
+                .any(|row| Some(&row.id) == entry.id.as_ref())
+    });
+}

@@ -1,0 +1,196 @@
+//! Lists all plugin configurations: those in Kong, and those that kctl has stored but Kong lacks.
+//! Each gets a [`State`] that tells how Kong's version compares with the stored one.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde_json::Value;
+
+use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, State};
+use crate::compare::{Comparison, Input, Row, compare};
+use crate::effective;
+use crate::entry::{Entry, Scope};
+use crate::export::export;
+use crate::schema::Schema;
+use crate::scope::Index;
+use crate::secret::Secrets;
+
+impl Listing {
+    pub(super) const UNMASKED: Self = Self {
+        with_secrets: true,
+        request: None,
+    };
+
+    /// Sorted by plugin and scope.
+    pub(super) fn list_configs(
+        &self,
+        stored: &ConfigSet,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> Vec<ListedConfig> {
+        let mut configs = self.list_live(stored, kong, index);
+        configs.extend(self.list_missing(stored, kong));
+        configs
+            .sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
+        configs
+    }
+
+    fn list_live(
+        &self,
+        stored: &ConfigSet,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> Vec<ListedConfig> {
+        let comparison = compare_stored(stored, kong);
+        let managed_ids: BTreeSet<&str> = stored
+            .entries
+            .iter()
+            .filter_map(|entry| entry.id.as_deref())
+            .collect();
+        let invalid_ids: BTreeSet<&str> = comparison
+            .problems
+            .iter()
+            .filter_map(|problem| stored.entries.get(problem.entry)?.id.as_deref())
+            .collect();
+        let drifted_ids: BTreeSet<&str> = comparison
+            .changes
+            .iter()
+            .filter(|change| !change.only_adds_tag())
+            .map(|change| change.id.as_str())
+            .collect();
+        let is_effective = match &self.request {
+            Some(request) => find_effective(kong, index, request),
+            None => HashMap::new(),
+        };
+
+        let mut configs = Vec::new();
+        for row in &kong.rows {
+            let Some(entry) = self.export_row(row, kong, index) else {
+                continue;
+            };
+            let id = row.id.as_str();
+            let state = if !managed_ids.contains(id) {
+                State::Foreign
+            } else if invalid_ids.contains(id) {
+                State::Invalid
+            } else if drifted_ids.contains(id) {
+                State::Drift
+            } else {
+                State::InSync
+            };
+            configs.push(ListedConfig {
+                entry,
+                state,
+                effective: is_effective.get(id).copied(),
+            });
+        }
+        configs
+    }
+
+    fn list_missing(&self, stored: &ConfigSet, kong: &KongSnapshot) -> Vec<ListedConfig> {
+        let live_ids: BTreeSet<&str> = kong.rows.iter().map(|row| row.id.as_str()).collect();
+
+        let mut configs = Vec::new();
+        for entry in &stored.entries {
+            if entry.id.as_deref().is_some_and(|id| live_ids.contains(id)) {
+                continue;
+            }
+            let secrets = self.fields_to_mask(kong.schemas.get(&entry.name));
+            let config = secrets.masked_config(entry.config.unpack());
+            configs.push(ListedConfig {
+                entry: Entry {
+                    config,
+                    ..entry.clone()
+                },
+                state: State::Missing,
+                effective: None,
+            });
+        }
+        configs
+    }
+
+    /// Describes an entity as a user would, with its id.
+    pub(super) fn export_row(
+        &self,
+        row: &Row,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> Option<Entry> {
+        let schema = kong.schemas.get(&row.plugin);
+        let secrets = self.fields_to_mask(schema);
+        let entry = export(&row.fields.unpack(), schema, &secrets, index)?;
+        Some(Entry {
+            id: Some(row.id.clone()),
+            ..entry
+        })
+    }
+
+    fn fields_to_mask(&self, schema: Option<&Schema>) -> Secrets {
+        if self.with_secrets {
+            Secrets::NONE
+        } else {
+            Secrets::new(schema)
+        }
+    }
+}
+
+/// Compares the stored entries of the plugins that Kong has loaded.
+fn compare_stored(stored: &ConfigSet, kong: &KongSnapshot) -> Comparison {
+    let wanted = stored
+        .entries
+        .iter()
+        .enumerate()
+        .filter(|(_, entry)| kong.schemas.contains_key(&entry.name))
+        .collect();
+    compare(&Input {
+        wanted,
+        live: &kong.rows,
+        schemas: &kong.schemas,
+        objects: &kong.objects,
+        owned: &stored.owned,
+        adopt: false,
+        delete: false,
+    })
+}
+
+/// For each entity that applies to the request, by id: true if Kong uses it, false if a more
+/// specific one of the same plugin overrides it.
+fn find_effective<'a>(
+    kong: &'a KongSnapshot,
+    index: &Index<'_>,
+    request: &Scope,
+) -> HashMap<&'a str, bool> {
+    let ids = index.resolved(request);
+    let route = kong
+        .objects
+        .routes
+        .iter()
+        .find(|route| Some(&route.id) == ids.route.as_ref());
+    let request = effective::Request {
+        // A request on a route also belongs to that route's service.
+        service: ids
+            .service
+            .or_else(|| Some(route?.service.as_ref()?.id.clone())),
+        route: ids.route,
+        consumer: ids.consumer,
+        consumer_groups: ids.consumer_group.into_iter().collect(),
+    };
+
+    let mut enabled_by_plugin: BTreeMap<&str, Vec<&Row>> = BTreeMap::new();
+    for row in &kong.rows {
+        if row.fields.unpack().get("enabled").and_then(Value::as_bool) != Some(false) {
+            enabled_by_plugin.entry(&row.plugin).or_default().push(row);
+        }
+    }
+
+    let mut is_effective = HashMap::new();
+    for rows in enabled_by_plugin.values() {
+        let scopes: Vec<Scope> = rows.iter().map(|row| row.scope.clone()).collect();
+        if let Some(ranking) = effective::effective(&scopes, &request) {
+            is_effective.insert(rows[ranking.winner].id.as_str(), true);
+            for loser in ranking.losers {
+                is_effective.insert(rows[loser].id.as_str(), false);
+            }
+        }
+    }
+    is_effective
+}

@@ -6,13 +6,15 @@ use flate2::bufread::MultiGzDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::tree::Tree;
 use super::{tar, zip};
 
 const BLOCK: usize = 512;
+/// The set-user-id and set-group-id bits of a Unix mode.
+pub(super) const SET_ID_BITS: u32 = 0o6000;
 
-/// Reads all of an archive into the tree. `unpacked` is how many bytes it may still unpack to, and is counted down.
+/// Reads all of an archive into the tree. `unpack_budget` is how many bytes it may still unpack to, and is counted down.
 ///
 /// # Errors
 /// `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`, `ARCHIVE_ENCRYPTED`,
@@ -20,37 +22,39 @@ const BLOCK: usize = 512;
 pub(super) fn read<R: Read + Seek>(
     mut input: R,
     tree: &mut Tree,
-    unpacked: &mut u64,
+    unpack_budget: &mut u64,
 ) -> Result<(), Fault> {
     let mut head = [0; BLOCK];
-    let n = fill(&mut input, &mut head).map_err(|e| unreadable(&e, ""))?;
+    let len = fill(&mut input, &mut head).map_err(|e| read_error(&e, ""))?;
     input
         .seek(SeekFrom::Start(0))
-        .map_err(|e| unreadable(&e, ""))?;
-    let head = &head[..n];
+        .map_err(|e| read_error(&e, ""))?;
+    let head = &head[..len];
     match head {
+        // A zip with entries, or an empty one.
         [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => {
-            zip::read(&mut BufReader::new(input), tree, unpacked)
+            zip::read(&mut BufReader::new(input), tree, unpack_budget)
         }
+        // gzip, which must contain a tar.
         [0x1f, 0x8b, ..] => {
             let mut bounded = BoundedReader {
                 inner: MultiGzDecoder::new(BufReader::new(input)),
-                left: unpacked,
+                left: unpack_budget,
             };
-            let mut first = [0; BLOCK];
-            let n = fill(&mut bounded, &mut first).map_err(|e| unreadable(&e, ""))?;
-            if n < BLOCK || !(tar::is_header(&first) || first == [0; BLOCK]) {
+            let mut first_block = [0; BLOCK];
+            let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
+            if len < BLOCK || !(tar::is_header(&first_block) || first_block == [0; BLOCK]) {
                 return Err(refused(
                     Code::NOT_AN_ARCHIVE,
                     "the compressed content is not a tar",
                 ));
             }
-            tar::read(&mut first.chain(bounded), tree)
+            tar::read(&mut first_block.chain(bounded), tree)
         }
-        _ if n == BLOCK && tar::is_header(head) => tar::read(
+        _ if len == BLOCK && tar::is_header(head) => tar::read(
             &mut BoundedReader {
                 inner: BufReader::new(input),
-                left: unpacked,
+                left: unpack_budget,
             },
             tree,
         ),
@@ -93,16 +97,16 @@ fn not_an_archive(head: &[u8]) -> Fault {
 
 /// Reads until the buffer is full or the input ends.
 pub(super) fn fill(input: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut at = 0;
-    while at < buffer.len() {
-        match input.read(&mut buffer[at..]) {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match input.read(&mut buffer[filled..]) {
             Ok(0) => break,
-            Ok(n) => at += n,
+            Ok(len) => filled += len,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
             Err(e) => return Err(e),
         }
     }
-    Ok(at)
+    Ok(filled)
 }
 
 /// Yields at most `left` bytes; one more is an error of kind `FileTooLarge`.
@@ -120,12 +124,12 @@ impl<R: Read> Read for BoundedReader<'_, R> {
                 _ => Err(io::ErrorKind::FileTooLarge.into()),
             };
         }
-        let most = usize::try_from(*self.left)
+        let max_len = usize::try_from(*self.left)
             .unwrap_or(usize::MAX)
             .min(buffer.len());
-        let n = self.inner.read(&mut buffer[..most])?;
-        *self.left -= n as u64;
-        Ok(n)
+        let len = self.inner.read(&mut buffer[..max_len])?;
+        *self.left -= len as u64;
+        Ok(len)
     }
 }
 
@@ -148,11 +152,11 @@ pub(super) fn too_large() -> Fault {
 }
 
 /// What a failed read means; `path` is the entry being read, or empty.
-pub(super) fn unreadable(e: &io::Error, path: &str) -> Fault {
+pub(super) fn read_error(e: &io::Error, path: &str) -> Fault {
     let what = if path.is_empty() {
         "its content".into()
     } else {
-        shown(path)
+        quote_name(path)
     };
     match e.kind() {
         io::ErrorKind::FileTooLarge => too_large(),

@@ -1,5 +1,8 @@
-//! Finds rockspecs and sources on disk around the given path: the directory with the sources of a rockspec, and the
-//! rockspec above a directory that lists the plugin in it.
+//! Looks outside the path that the user gave, in two cases:
+//!
+//! - The path is a rockspec: [`sources_of`] finds the directory with its sources.
+//! - The path is a directory inside a repository: [`find_parent_rockspec`] finds a rockspec further
+//!   up that gives the plugin its name and version.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -8,32 +11,36 @@ use std::path::{Path, PathBuf};
 use kctl_shared::fault::Fault;
 
 use super::archive;
-use super::layout::{MARKS, MAX_ROCKSPECS};
+use super::layout::{ENTRY_POINTS, MAX_ROCKSPECS};
 use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
 /// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest that is common.
-const MAX_ABOVE: usize = 5;
+const MAX_ANCESTORS: usize = 5;
 
 /// The directory in which `luarocks make` finds what a rockspec lists.
 ///
 /// # Errors
 /// `SOURCE_UNREADABLE`.
 pub fn sources_of(rockspec: &Path, lua: &dyn Evaluator) -> Result<PathBuf, Fault> {
-    named(rockspec, lua).map(|(sources, _)| sources)
+    read_with_source_dir(rockspec, lua).map(|(sources, _)| sources)
 }
 
 /// Like [`sources_of`], with the contents of the rockspec.
-pub(super) fn named(
+pub(super) fn read_with_source_dir(
     rockspec: &Path,
     lua: &dyn Evaluator,
 ) -> Result<(PathBuf, RockspecFile), Fault> {
-    let failed = |e| archive::unreadable(&e, &rockspec.to_string_lossy());
-    let real = fs::canonicalize(rockspec).map_err(failed)?;
-    let found = read(&real, lua).map_err(failed)?;
-    let own = real.parent().unwrap_or(Path::new("/")).to_path_buf();
-    let home = found.read.as_ref().ok().and_then(|spec| home(&own, spec));
-    Ok((home.unwrap_or(own), found))
+    let to_fault = |e| archive::read_error(&e, &rockspec.to_string_lossy());
+    let real_path = fs::canonicalize(rockspec).map_err(to_fault)?;
+    let file = read(&real_path, lua).map_err(to_fault)?;
+    let rockspec_dir = real_path.parent().unwrap_or(Path::new("/")).to_path_buf();
+    let source_dir = file
+        .parsed
+        .as_ref()
+        .ok()
+        .and_then(|spec| find_source_dir(&rockspec_dir, spec));
+    Ok((source_dir.unwrap_or(rockspec_dir), file))
 }
 
 fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
@@ -50,29 +57,40 @@ fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
 
 /// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in: the repository's
 /// root, even if rockspecs have a folder.
-fn home(own: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
-    let marks: Vec<&str> = marks(rockspec).map(|(_, file)| file).collect();
-    if marks.is_empty() {
-        let mut entries = fs::read_dir(own).ok()?.flatten();
-        let only_rockspecs = entries.all(|e| e.path().extension().is_some_and(|e| e == "rockspec"));
-        let is_theirs = only_rockspecs && own.file_name()?.to_string_lossy().contains("rock");
-        return own.parent().filter(|_| is_theirs).map(Path::to_path_buf);
+fn find_source_dir(rockspec_dir: &Path, rockspec: &Rockspec) -> Option<PathBuf> {
+    let entry_files = entry_point_files(rockspec);
+    if entry_files.is_empty() {
+        // Without a file to look for, only a folder such as `rockspecs/` points to its parent.
+        let mut entries = fs::read_dir(rockspec_dir).ok()?.flatten();
+        let has_only_rockspecs = entries.all(|entry| is_rockspec(&entry.path()));
+        if has_only_rockspecs && rockspec_dir.file_name()?.to_string_lossy().contains("rock") {
+            return rockspec_dir.parent().map(Path::to_path_buf);
+        }
+        return None;
     }
-    let here = fs::canonicalize(".").ok();
-    let mut folders = own
+
+    let working_dir = fs::canonicalize(".").ok();
+    rockspec_dir
         .ancestors()
-        .take(MAX_ABOVE)
+        .take(MAX_ANCESTORS)
         .map(Path::to_path_buf)
-        .chain(here);
-    folders.find(|folder| marks.iter().any(|file| folder.join(file).is_file()))
+        .chain(working_dir)
+        .find(|folder| entry_files.iter().any(|file| folder.join(file).is_file()))
 }
 
-/// (path below `kong/plugins/NAME`, file) of the handlers and schemas that a rockspec lists.
-fn marks(rockspec: &Rockspec) -> impl Iterator<Item = (String, &str)> {
-    let files = rockspec
+/// The source files of the handlers and schemas that a rockspec lists.
+fn entry_point_files(rockspec: &Rockspec) -> Vec<&str> {
+    rockspec
         .plugins()
-        .flat_map(|name| rockspec.files(name).collect::<Vec<_>>());
-    files.filter(|(rest, _)| MARKS.contains(&rest.as_str()))
+        .flat_map(|name| rockspec.files(name))
+        .filter(|(path, _)| ENTRY_POINTS.contains(&path.as_str()))
+        .map(|(_, file)| file)
+        .collect()
+}
+
+fn is_rockspec(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "rockspec")
 }
 
 /// The name and version that a rockspec above a directory gives the plugin in it.
@@ -82,55 +100,69 @@ pub(super) struct ParentRockspec {
     pub version: Option<String>,
 }
 
-/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `placed` is the path under which Kong
+/// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `lua_path` is the path under which Kong
 /// looks for the handler.
-pub(super) fn listed_above(
+pub(super) fn find_parent_rockspec(
     dir: &Path,
     file: &Path,
-    placed: &str,
+    lua_path: &str,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    let is_it = |folder: &Path, from: &str| {
-        fs::canonicalize(folder.join(from)).is_ok_and(|path| path == file)
-    };
-    let listed = |folder: &Path, spec: &Rockspec| {
-        let module = spec
-            .modules
-            .iter()
-            .find(|(module, from)| module.starts_with("kong.plugins.") && is_it(folder, from));
-        let mut starts = ["src/", "lua/", ""].into_iter().filter(|_| spec.detects);
-        let name = match module {
-            Some((module, _)) => module.split('.').nth(2),
-            None => starts
-                .find(|s| is_it(folder, &format!("{s}{placed}")))
-                .and_then(|_| placed.split('/').nth(2)),
-        };
-        name.map(str::to_owned)
-    };
-    dir.ancestors().skip(1).take(MAX_ABOVE).find_map(|folder| {
-        let files = [in_folder(folder), in_folder(&folder.join("rockspecs"))]
-            .into_iter()
-            .flatten();
-        let specs = files.filter_map(|f| read(&f, lua).ok()?.read.ok());
-        let listing = specs.filter_map(|spec| Some((listed(folder, &spec)?, spec)));
-        let (plugin, spec) = listing.max_by_key(|(_, spec)| version_key(&spec.version))?;
-        Some(ParentRockspec {
-            plugin,
-            version: spec.release(),
+    dir.ancestors()
+        .skip(1)
+        .take(MAX_ANCESTORS)
+        .find_map(|folder| {
+            let mut paths = newest_rockspecs_in(folder);
+            paths.extend(newest_rockspecs_in(&folder.join("rockspecs")));
+            let (plugin, spec) = paths
+                .iter()
+                .filter_map(|path| read(path, lua).ok()?.parsed.ok())
+                .filter_map(|spec| {
+                    Some((plugin_listing_file(&spec, folder, file, lua_path)?, spec))
+                })
+                .max_by_key(|(_, spec)| version_key(&spec.version))?;
+            Some(ParentRockspec {
+                plugin,
+                version: spec.release_version(),
+            })
         })
-    })
+}
+
+/// The plugin that `file` belongs to according to a rockspec whose sources are in `folder`.
+fn plugin_listing_file(
+    spec: &Rockspec,
+    folder: &Path,
+    file: &Path,
+    lua_path: &str,
+) -> Option<String> {
+    let is_same_file =
+        |source: &str| fs::canonicalize(folder.join(source)).is_ok_and(|path| path == file);
+
+    for (module, source) in &spec.modules {
+        if module.starts_with("kong.plugins.") && is_same_file(source) {
+            return module.split('.').nth(2).map(str::to_owned);
+        }
+    }
+
+    // Without a list of modules, LuaRocks names them after their paths below these directories.
+    if spec.autodetects_modules
+        && ["src/", "lua/", ""]
+            .iter()
+            .any(|root| is_same_file(&format!("{root}{lua_path}")))
+    {
+        return lua_path.split('/').nth(2).map(str::to_owned);
+    }
+    None
 }
 
 /// The newest rockspecs of a directory.
-fn in_folder(folder: &Path) -> Vec<PathBuf> {
+fn newest_rockspecs_in(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder)
         .into_iter()
         .flatten()
         .flatten()
-        .map(|e| e.path());
-    let mut specs: Vec<PathBuf> = entries
-        .filter(|p| p.extension().is_some_and(|e| e == "rockspec"))
-        .collect();
+        .map(|entry| entry.path());
+    let mut specs: Vec<PathBuf> = entries.filter(|path| is_rockspec(path)).collect();
     specs.sort_by_cached_key(|path| version_key(&path.to_string_lossy()));
     specs.split_off(specs.len().saturating_sub(MAX_ROCKSPECS))
 }

@@ -13,28 +13,30 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use super::error::refused;
+use super::layout::ArtifactFiles;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::tree::Tree;
 use super::{Package, archive, go, layout, tar};
 
 pub(super) const BLOCK: usize = 512;
-const NAME: usize = 100;
-const PREFIX: usize = 155;
-/// Bytes of the artifact of a release in Lua.
-const MAX_LUA: u64 = MAX_TOTAL_BYTES + (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
+/// A ustar header holds a path in two fields of these sizes.
+const NAME_FIELD_LEN: usize = 100;
+const PREFIX_FIELD_LEN: usize = 155;
+/// The largest artifact of a release in Lua: its content, with a header and padding for each file.
+const MAX_LUA_ARTIFACT_BYTES: u64 = MAX_TOTAL_BYTES + (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
 
 /// Gets each executable of an artifact while it is read, with its path in the release.
 pub type ExecutableSink<'a> = &'a mut dyn FnMut(&str, &mut dyn Read) -> Result<(), Fault>;
 
 /// (prefix, name) as a ustar header holds a path, or `None` if it cannot.
-pub(super) fn split(path: &str) -> Option<(&str, &str)> {
-    if path.len() <= NAME {
+pub(super) fn split_ustar_path(path: &str) -> Option<(&str, &str)> {
+    if path.len() <= NAME_FIELD_LEN {
         return Some(("", path));
     }
     let (at, _) = path
         .match_indices('/')
-        .find(|(at, _)| path.len() - at - 1 <= NAME)?;
-    (at <= PREFIX).then(|| (&path[..at], &path[at + 1..]))
+        .find(|(at, _)| path.len() - at - 1 <= NAME_FIELD_LEN)?;
+    (at <= PREFIX_FIELD_LEN).then(|| (&path[..at], &path[at + 1..]))
 }
 
 pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
@@ -43,7 +45,7 @@ pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
 
 /// The only header that a file may have; `None` if the path is too long.
 pub(super) fn header(path: &str, size: u64) -> Option<Header> {
-    let (prefix, name) = split(path)?;
+    let (prefix, name) = split_ustar_path(path)?;
     let mut header = Header::new_ustar();
     let ustar = header.as_ustar_mut()?;
     ustar.name[..name.len()].copy_from_slice(name.as_bytes());
@@ -86,7 +88,7 @@ impl Package {
     pub fn to_artifact(&self) -> Vec<u8> {
         let files = self.files.iter().chain(&self.extras);
         let size: usize = files
-            .map(|f| BLOCK + f.bytes.len().next_multiple_of(BLOCK))
+            .map(|file| BLOCK + file.bytes.len().next_multiple_of(BLOCK))
             .sum();
         let mut bytes = Vec::with_capacity(size + 2 * BLOCK);
         // Writing to a vector does not fail.
@@ -114,7 +116,7 @@ impl Package {
             let mut bytes = Vec::new();
             content
                 .read_to_end(&mut bytes)
-                .map_err(|e| archive::unreadable(&e, path))?;
+                .map_err(|e| archive::read_error(&e, path))?;
             executables.push((path.to_owned(), bytes));
             Ok(())
         })?;
@@ -145,26 +147,26 @@ impl Package {
     /// # Errors
     /// Also those of `sink`.
     pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
-        let unreadable = |e| archive::unreadable(&e, "");
+        let read_error = |e| archive::read_error(&e, "");
         let mut bytes = Vec::new();
         artifact
             .by_ref()
             .take(BLOCK as u64)
             .read_to_end(&mut bytes)
-            .map_err(unreadable)?;
+            .map_err(read_error)?;
         if let Some(plugin) = go::plugin_of_artifact(&bytes) {
             return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
         }
 
         artifact
-            .take(MAX_LUA)
+            .take(MAX_LUA_ARTIFACT_BYTES)
             .read_to_end(&mut bytes)
-            .map_err(unreadable)?;
+            .map_err(read_error)?;
         Self::from_lua_artifact(&bytes)
     }
 
     fn from_lua_artifact(bytes: &[u8]) -> Result<Self, Fault> {
-        if bytes.len() as u64 > MAX_LUA {
+        if bytes.len() as u64 > MAX_LUA_ARTIFACT_BYTES {
             return Err(refused(
                 Code::ARCHIVE_TOO_LARGE,
                 "the artifact is larger than a release may be",
@@ -173,15 +175,21 @@ impl Package {
         let mut tree = Tree::new();
         let mut rest = bytes;
         tar::read(&mut rest, &mut tree)?;
-        let (plugin, files, extras) = layout::only_plugin(tree)?;
+        let ArtifactFiles {
+            plugin,
+            files,
+            extras,
+        } = layout::split_artifact(tree)?;
         let package = Self::new(plugin, files)?;
         let package = if extras.is_empty() {
             package
         } else {
             package.with_extras(extras)?
         };
-        let mut same = ComparingWriter { expected: bytes };
-        if package.write_artifact(&mut same).is_ok() && same.expected.is_empty() {
+
+        // The artifact is canonical only if writing the package gives exactly the same bytes.
+        let mut comparer = ComparingWriter { expected: bytes };
+        if package.write_artifact(&mut comparer).is_ok() && comparer.expected.is_empty() {
             return Ok(package);
         }
         Err(not_canonical(OTHER_BYTES))
@@ -241,15 +249,15 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_fit() {
+    fn a_long_path_is_split_only_if_both_parts_fit() {
         let long = format!("{}/{}", "a".repeat(150), "b".repeat(100));
-        assert_eq!(split(&long), Some((&long[..150], &long[151..])));
+        assert_eq!(split_ustar_path(&long), Some((&long[..150], &long[151..])));
         for path in [
             format!("{}/{}", "a".repeat(160), "b"),
             format!("a/{}", "b".repeat(101)),
             "b".repeat(101),
         ] {
-            assert_eq!(split(&path), None, "{path}");
+            assert_eq!(split_ustar_path(&path), None, "{path}");
         }
     }
 
@@ -288,7 +296,7 @@ mod tests {
         let expected: Vec<_> = package
             .files
             .iter()
-            .map(|f| full_path(&package.plugin, &f.entry.path).into())
+            .map(|file| full_path(&package.plugin, &file.entry.path).into())
             .collect();
         assert_eq!(paths, expected as Vec<std::path::PathBuf>);
     }

@@ -7,86 +7,100 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Runtime;
 
-use super::error::{refused, shown};
-use super::layout::MARKS;
+use super::error::{quote_name, refused};
+use super::layout::ENTRY_POINTS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
 use super::{artifact, go, path, tree};
 
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
-const BYTECODE: &[u8] = b"\x1bL";
+const BYTECODE_MAGIC: &[u8] = b"\x1bL";
 
-pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+pub(super) fn check_plugin_files(
+    plugin: &PluginName,
+    files: &[(String, Vec<u8>)],
+) -> Result<(), Fault> {
     if Runtime::of(files.iter().map(|(path, _)| path)) == Runtime::Go {
         return go::check_files(plugin, files);
     }
-    if !files.iter().any(|(path, _)| MARKS.contains(&path.as_str())) {
+    if !files
+        .iter()
+        .any(|(path, _)| ENTRY_POINTS.contains(&path.as_str()))
+    {
         return Err(refused(
             Code::NO_PLUGIN_FOUND,
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
     }
-    totals(files.iter().map(|(_, bytes)| bytes))?;
+    check_totals(files.iter().map(|(_, bytes)| bytes))?;
     for (file, bytes) in files {
-        one(file, bytes)?;
-        if artifact::split(&artifact::full_path(plugin, file)).is_none() {
+        check_file(file, bytes)?;
+        if artifact::split_ustar_path(&artifact::full_path(plugin, file)).is_none() {
             return Err(too_long(file));
         }
     }
-    collisions(files.iter().map(|(path, _)| path))
+    check_collisions(files.iter().map(|(path, _)| path))
 }
 
 /// Checks the extra modules, together with the plugin's own files.
-pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), Fault> {
-    if let (Runtime::Go, Some((file, _))) = (package.runtime(), extras.first()) {
+pub(super) fn check_extra_modules(
+    package: &super::Package,
+    extras: &[(String, Vec<u8>)],
+) -> Result<(), Fault> {
+    if package.runtime() == Runtime::Go
+        && let Some((file, _)) = extras.first()
+    {
         let message = format!(
             "{} is written in Go, and cannot use the Lua module {}",
             package.plugin,
-            shown(file)
+            quote_name(file)
         );
         return Err(Fault::new(Code::NOT_A_DEPENDENCY, message).hint("name the plugin alone"));
     }
     if extras.is_empty() {
         return Ok(());
     }
-    totals(
+    check_totals(
         package
             .files
             .iter()
-            .map(|f| &f.bytes)
+            .map(|file| &file.bytes)
             .chain(extras.iter().map(|(_, bytes)| bytes)),
     )?;
     for (file, bytes) in extras {
-        extra(file, bytes)?;
+        check_extra_module(file, bytes)?;
     }
     // Includes the plugin's own files: directories that both have must not differ in case either.
-    let own: Vec<String> = package
+    let plugin_paths: Vec<String> = package
         .files
         .iter()
-        .map(|f| artifact::full_path(&package.plugin, &f.entry.path))
+        .map(|file| artifact::full_path(&package.plugin, &file.entry.path))
         .collect();
-    collisions(own.iter().chain(extras.iter().map(|(path, _)| path)))
+    check_collisions(
+        plugin_paths
+            .iter()
+            .chain(extras.iter().map(|(path, _)| path)),
+    )
 }
 
 /// Checks the number and the size of all files.
-fn totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
-    let message = match files.fold((0, 0), |(count, total), bytes| {
-        (count + 1, total + bytes.len() as u64)
-    }) {
-        (count, _) if count > MAX_FILES => {
-            format!("{count} files, but at most {MAX_FILES} are allowed")
-        }
-        (_, total) if total > MAX_TOTAL_BYTES => {
-            format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed")
-        }
-        _ => return Ok(()),
+fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
+    let sizes: Vec<u64> = files.map(|bytes| bytes.len() as u64).collect();
+    let count = sizes.len();
+    let total: u64 = sizes.iter().sum();
+    let message = if count > MAX_FILES {
+        format!("{count} files, but at most {MAX_FILES} are allowed")
+    } else if total > MAX_TOTAL_BYTES {
+        format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed")
+    } else {
+        return Ok(());
     };
     Err(refused(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Checks one extra module.
-pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), Fault> {
-    one(file, bytes)?;
-    if artifact::split(file).is_some() {
+pub(super) fn check_extra_module(file: &str, bytes: &[u8]) -> Result<(), Fault> {
+    check_file(file, bytes)?;
+    if artifact::split_ustar_path(file).is_some() {
         Ok(())
     } else {
         Err(too_long(file))
@@ -94,25 +108,25 @@ pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), Fault> {
 }
 
 /// Checks one file of any kind.
-fn one(file: &str, bytes: &[u8]) -> Result<(), Fault> {
+fn check_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         let message = format!(
             "{} has {} bytes, but at most {MAX_FILE_BYTES} are allowed",
-            shown(file),
+            quote_name(file),
             bytes.len()
         );
         return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
     }
-    if bytes.starts_with(BYTECODE) {
+    if bytes.starts_with(BYTECODE_MAGIC) {
         return Err(refused(
             Code::BYTECODE_NOT_ALLOWED,
-            format!("{} is compiled Lua", shown(file)),
+            format!("{} is compiled Lua", quote_name(file)),
         ));
     }
-    if path::clean(file.as_bytes())? != *file || file.is_empty() || path::hidden(file) {
+    if path::normalize(file.as_bytes())? != *file || file.is_empty() || path::is_hidden(file) {
         return Err(refused(
             Code::PATH_INVALID,
-            format!("{} cannot be a path in a release", shown(file)),
+            format!("{} cannot be a path in a release", quote_name(file)),
         ));
     }
     Ok(())
@@ -121,12 +135,13 @@ fn one(file: &str, bytes: &[u8]) -> Result<(), Fault> {
 fn too_long(file: &str) -> Fault {
     refused(
         Code::PATH_TOO_LONG,
-        format!("{} is too long for an artifact", shown(file)),
+        format!("{} is too long for an artifact", quote_name(file)),
     )
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
-fn collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+    // By lower-case path: its original spelling, and whether it is a file.
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
     for file in files {
         let ends = file
@@ -134,20 +149,22 @@ fn collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> 
             .map(|(at, _)| at)
             .chain([file.len()]);
         for path in ends.map(|at| &file[..at]) {
-            let last = path.len() == file.len();
-            let Some((other, other_last)) = seen.insert(path.to_lowercase(), (path, last)) else {
+            let is_file = path.len() == file.len();
+            let Some((other, is_other_file)) = seen.insert(path.to_lowercase(), (path, is_file))
+            else {
                 continue;
             };
             if other != path {
                 let message = format!(
                     "{} and {} differ in upper and lower case only",
-                    shown(other),
-                    shown(path)
+                    quote_name(other),
+                    quote_name(path)
                 );
                 return Err(refused(Code::CASE_COLLISION, message));
             }
-            if last || other_last {
-                return Err(tree::twice(path));
+            // Only a directory may occur more than once.
+            if is_file || is_other_file {
+                return Err(tree::duplicate_path_error(path));
             }
         }
     }
@@ -159,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_lists() {
+    fn invalid_and_colliding_paths_are_rejected() {
         let long = format!("{}.lua", "f".repeat(200));
         let cases: &[(&[&str], &str)] = &[
             (&[], "NO_PLUGIN_FOUND"),
@@ -181,16 +198,23 @@ mod tests {
         for (paths, code) in cases {
             let list: Vec<_> = paths
                 .iter()
-                .map(|p| ((*p).to_owned(), Vec::new()))
+                .map(|path| ((*path).to_owned(), Vec::new()))
                 .collect();
             assert_eq!(
-                files(&plugin, &list).unwrap_err().code.as_str(),
+                check_plugin_files(&plugin, &list)
+                    .unwrap_err()
+                    .code
+                    .as_str(),
                 *code,
                 "{paths:?}"
             );
         }
+
         let fine = ["handler/init.lua", "sub/a.lua", "sub/b.lua", "sub.lua"];
-        let list: Vec<_> = fine.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();
-        assert_eq!(files(&plugin, &list), Ok(()));
+        let list: Vec<_> = fine
+            .iter()
+            .map(|path| ((*path).to_owned(), Vec::new()))
+            .collect();
+        assert_eq!(check_plugin_files(&plugin, &list), Ok(()));
     }
 }

@@ -18,6 +18,20 @@ pub struct OtherRelease {
     pub modules: Vec<(String, String)>,
 }
 
+impl OtherRelease {
+    /// This release's modules that `other` has with different content, or that lie in its directory.
+    fn conflicting_paths(&self, other: &Self) -> impl Iterator<Item = &String> {
+        let other_directory = format!("kong/plugins/{}/", other.plugin);
+        self.modules.iter().filter_map(move |(path, digest)| {
+            let differs = other
+                .modules
+                .iter()
+                .any(|(other_path, other_digest)| other_path == path && other_digest != digest);
+            (differs || path.starts_with(&other_directory)).then_some(path)
+        })
+    }
+}
+
 impl From<&Package> for OtherRelease {
     fn from(package: &Package) -> Self {
         let module = |f: &PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
@@ -65,36 +79,19 @@ impl fmt::Display for Clash {
 }
 
 /// The modules that differ between `package` and one of `others`, or that one has in the directory of the other.
+// RENAME: find_clashes
 pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
-    let mine = OtherRelease::from(package);
+    let release = OtherRelease::from(package);
     let mut clashes = Vec::new();
-    for other in others.iter().filter(|other| other.plugin != mine.plugin) {
-        let differs = |(path, sum): &&(String, String)| {
-            other
-                .modules
-                .iter()
-                .any(|(p, theirs)| p == path && theirs != sum)
-        };
-        let mut paths: BTreeSet<&String> = mine
-            .modules
-            .iter()
-            .filter(differs)
-            .map(|(path, _)| path)
+    for other in others.iter().filter(|other| other.plugin != release.plugin) {
+        let paths: BTreeSet<&String> = release
+            .conflicting_paths(other)
+            .chain(other.conflicting_paths(&release))
             .collect();
-        for (release, owner) in [(&mine, other), (other, &mine)] {
-            let directory = format!("kong/plugins/{}/", owner.plugin);
-            paths.extend(
-                release
-                    .modules
-                    .iter()
-                    .map(|(path, _)| path)
-                    .filter(|path| path.starts_with(&directory)),
-            );
-        }
 
         clashes.extend(paths.into_iter().map(|path| Clash {
             path: path.clone(),
-            plugin: mine.plugin.clone(),
+            plugin: release.plugin.clone(),
             other: other.plugin.clone(),
             version: other.version.clone(),
         }));

@@ -11,9 +11,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
 use serde::Deserialize;
 
-use super::{Package, check, refused, sorted};
+use super::{Package, check, refused, sort_and_hash};
 
 /// Its path below `kong/plugins/NAME`.
+// RENAME: DECLARATION_FILE
 pub const DECLARATION: &str = "kctl.toml";
 
 #[derive(Deserialize)]
@@ -36,66 +37,68 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`.
+    // RENAME: nginx_settings
     pub fn nginx(&self) -> Result<Vec<NginxSetting>, Fault> {
-        self.file(DECLARATION).map_or(Ok(Vec::new()), read)
+        self.file(DECLARATION)
+            .map_or(Ok(Vec::new()), parse_declaration)
     }
 
     /// Adds settings to the declaration. They replace declared settings that contradict them.
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE`.
-    pub fn with_nginx(mut self, more: &[NginxSetting]) -> Result<Self, Fault> {
-        let mut all = self.nginx()?;
-        all.retain(|old| !more.iter().any(|new| new.contradicts(old)));
-        all.extend(more.iter().cloned());
-        sound(&mut all)?;
-        if all == self.nginx()? {
+    pub fn with_nginx(mut self, additions: &[NginxSetting]) -> Result<Self, Fault> {
+        let mut settings = self.nginx()?;
+        settings.retain(|old| !additions.iter().any(|new| new.contradicts(old)));
+        settings.extend(additions.iter().cloned());
+        normalize_settings(&mut settings)?;
+        if settings == self.nginx()? {
             return Ok(self);
         }
 
         let others = self
             .files
             .into_iter()
-            .filter(|f| f.entry.path != DECLARATION)
-            .map(|f| (f.entry.path, f.bytes));
+            .filter(|file| file.entry.path != DECLARATION)
+            .map(|file| (file.entry.path, file.bytes));
         let mut files: Vec<_> = others
-            .chain([(DECLARATION.to_owned(), written(&all).into_bytes())])
+            .chain([(DECLARATION.to_owned(), to_toml(&settings).into_bytes())])
             .collect();
         files.sort();
-        check::files(&self.plugin, &files)?;
-        self.files = sorted(files);
+        check::check_plugin_files(&self.plugin, &files)?;
+        self.files = sort_and_hash(files);
         Ok(self.with_fresh_version())
     }
 }
 
-fn read(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
+fn parse_declaration(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
     let text = std::str::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))?;
     let declared: Declaration = toml::from_str(text).map_err(|e| invalid(e.message()))?;
-    let mut all = Vec::new();
+    let mut settings = Vec::new();
     for (key, values) in declared.nginx {
         let values = match values {
             OneOrMore::One(value) => vec![value],
             OneOrMore::More(values) => values,
         };
         for value in values {
-            all.push(NginxSetting::new(&key, &value).map_err(|e| invalid(&e.message))?);
+            settings.push(NginxSetting::new(&key, &value).map_err(|e| invalid(&e.message))?);
         }
     }
-    sound(&mut all)?;
-    Ok(all)
+    normalize_settings(&mut settings)?;
+    Ok(settings)
 }
 
 /// Sorts the settings, removes duplicates, and rejects contradictions, which nginx would not accept.
-fn sound(all: &mut Vec<NginxSetting>) -> Result<(), Fault> {
-    all.sort_unstable();
-    all.dedup();
-    if all.len() > MAX_SETTINGS {
+fn normalize_settings(settings: &mut Vec<NginxSetting>) -> Result<(), Fault> {
+    settings.sort_unstable();
+    settings.dedup();
+    if settings.len() > MAX_SETTINGS {
         return Err(invalid(&format!(
             "{} settings, but at most {MAX_SETTINGS} are allowed",
-            all.len()
+            settings.len()
         )));
     }
-    match contradiction(all.iter()) {
+    match contradiction(settings.iter()) {
         Some((one, other)) => Err(invalid(&format!(
             "`{one}` and `{other}` contradict each other"
         ))),
@@ -103,9 +106,9 @@ fn sound(all: &mut Vec<NginxSetting>) -> Result<(), Fault> {
     }
 }
 
-fn written(all: &[NginxSetting]) -> String {
+fn to_toml(settings: &[NginxSetting]) -> String {
     let mut keys: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for setting in all {
+    for setting in settings {
         // Values contain neither control characters nor backslashes.
         keys.entry(&setting.key)
             .or_default()
@@ -142,9 +145,10 @@ mod tests {
     fn settings_can_be_declared_and_added() {
         assert_eq!(package(None).nginx(), Ok(vec![]));
         assert_eq!(package(Some("")).nginx(), Ok(vec![]));
+
         let text = "[nginx]\nnginx_http_lua_shared_dict = [\"b 1m\", \"a 1m\"]\nnginx_http_etag = \"off\"\n";
         let declared = package(Some(text));
-        let shown = |p: &Package| {
+        let settings_of = |p: &Package| {
             p.nginx()
                 .unwrap()
                 .iter()
@@ -152,34 +156,38 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(
-            shown(&declared),
+            settings_of(&declared),
             [
                 "nginx_http_etag = off",
                 "nginx_http_lua_shared_dict = a 1m",
                 "nginx_http_lua_shared_dict = b 1m"
             ]
         );
-        let more = [NginxSetting::parse("nginx_http_lua_shared_dict=a 5m").unwrap()];
-        let added = declared.clone().with_nginx(&more).unwrap();
+
+        // An added setting replaces the one that it contradicts.
+        let additions = [NginxSetting::parse("nginx_http_lua_shared_dict=a 5m").unwrap()];
+        let added = declared.clone().with_nginx(&additions).unwrap();
         assert_eq!(
-            shown(&added)[1..],
+            settings_of(&added)[1..],
             [
                 "nginx_http_lua_shared_dict = a 5m",
                 "nginx_http_lua_shared_dict = b 1m"
             ]
         );
         assert_ne!(added.digest(), declared.digest());
+
         let same = declared
             .clone()
             .with_nginx(&declared.nginx().unwrap())
             .unwrap();
         assert_eq!(same, declared, "nothing new, nothing changed");
-        let again = Package::from_artifact(&added.to_artifact()).unwrap();
-        assert_eq!(again.nginx(), added.nginx());
+
+        let read_back = Package::from_artifact(&added.to_artifact()).unwrap();
+        assert_eq!(read_back.nginx(), added.nginx());
     }
 
     #[test]
-    fn invalid_declarations() {
+    fn invalid_declarations_are_rejected() {
         for text in [
             "nginx",
             "[ngnix]\na = \"b\"",

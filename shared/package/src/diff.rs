@@ -55,26 +55,29 @@ impl FileChange {
 }
 
 pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
-    let old = files(old);
-    let new = files(new);
+    let old = files_by_path(old);
+    let new = files_by_path(new);
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
 
-    let change = |path: &String| {
+    let mut changes = Vec::new();
+    for path in paths {
         let old = old.get(path).copied();
         let new = new.get(path).copied();
-        Some(FileChange {
-            path: path.clone(),
-            change: Change::between(
-                old.map(|file| file.entry.sha256),
-                new.map(|file| file.entry.sha256),
-            )?,
-            diff: unified(path, old, new),
-        })
-    };
-    paths.into_iter().filter_map(change).collect()
+        if let Some(change) = Change::between(
+            old.map(|file| file.entry.sha256),
+            new.map(|file| file.entry.sha256),
+        ) {
+            changes.push(FileChange {
+                path: path.clone(),
+                change,
+                diff: unified_diff(path, old, new),
+            });
+        }
+    }
+    changes
 }
 
-fn files(package: &Package) -> BTreeMap<String, &PackagedFile> {
+fn files_by_path(package: &Package) -> BTreeMap<String, &PackagedFile> {
     package
         .placed()
         .map(|(path, _)| path)
@@ -82,13 +85,13 @@ fn files(package: &Package) -> BTreeMap<String, &PackagedFile> {
         .collect()
 }
 
-fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -> String {
+fn unified_diff(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -> String {
     let name = |side: &str, file: Option<_>| {
         file.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"))
     };
     let from = name("a", old);
     let to = name("b", new);
-    let (Some(old), Some(new)) = (text(old), text(new)) else {
+    let (Some(old), Some(new)) = (as_text(old), as_text(new)) else {
         return format!("Binary files {from} and {to} differ\n");
     };
     TextDiff::configure()
@@ -99,8 +102,9 @@ fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -
         .to_string()
 }
 
-/// A missing file is an empty text. An outline has no text for an executable.
-fn text(file: Option<&PackagedFile>) -> Option<&str> {
+/// A missing file is an empty text. `None` for a binary file, and for an executable whose
+/// content was not loaded (see [`Package::outline`]).
+fn as_text(file: Option<&PackagedFile>) -> Option<&str> {
     let Some(PackagedFile { entry, bytes }) = file else {
         return Some("");
     };

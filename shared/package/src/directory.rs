@@ -1,4 +1,8 @@
-//! Reads a plugin's directory from disk.
+//! Reads a directory from disk into a [`Tree`].
+//!
+//! It follows symbolic links that stay inside the directory, and rejects those that leave it. Tests
+//! and vendored trees are read last and leniently. Each file has two paths here: `disk_path` has its
+//! links resolved, and `tree_path` is its name in the tree, as raw bytes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -10,88 +14,107 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
-use super::links::{ResolvedPath, Target};
-use super::tree::{Body, Tree, link_out};
+use super::links::{Ancestors, Target};
+use super::tree::{Body, Tree, escaping_link_error};
 use super::{archive, path};
+
+/// A directory that the walk has found, but not read yet.
+struct PendingDir {
+    disk_path: PathBuf,
+    tree_path: Vec<u8>,
+    ancestors: Ancestors,
+}
 
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
 /// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
-    let way =
-        ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
-    let prefix = kong_path_prefix(way.root());
-    let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
+    let ancestors =
+        Ancestors::new(dir).map_err(|e| archive::read_error(&e, &dir.to_string_lossy()))?;
+    let prefix = kong_path_prefix(ancestors.root());
+    let mut pending = vec![PendingDir {
+        disk_path: ancestors.root().to_path_buf(),
+        tree_path: prefix.clone(),
+        ancestors,
+    }];
     let mut ignored = Vec::new();
 
-    while let Some((dir, prefix, way)) = waiting.pop() {
-        if waiting.len() > MAX_ENTRIES {
+    while let Some(dir) = pending.pop() {
+        if pending.len() > MAX_ENTRIES {
             let message = format!("more than {MAX_ENTRIES} directories");
             return Err(refused(Code::TOO_MANY_ENTRIES, message));
         }
 
-        let entries = fs::read_dir(&dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let mut entries = entries.map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
-        // Which files are kept when a budget runs out must not depend on the file system's order.
-        entries.sort_by_key(fs::DirEntry::file_name);
-
-        for entry in entries {
-            let raw = join(&prefix, &entry.file_name());
-            let text = String::from_utf8_lossy(&raw);
-            if path::hidden(&text) {
+        for entry in sorted_entries(&dir.disk_path)? {
+            let tree_path = join(&dir.tree_path, &entry.file_name());
+            let path_text = String::from_utf8_lossy(&tree_path);
+            if path::is_hidden(&path_text) {
                 continue;
             }
-            if path::is_in_ignored_dir(&text) {
-                ignored.push((entry.path(), raw));
+            if path::is_in_ignored_dir(&path_text) {
+                ignored.push((entry.path(), tree_path));
                 continue;
             }
 
-            let failed = |e| archive::unreadable(&e, &text);
-            let mut real = entry.path();
-            let mut found = entry.metadata().map_err(failed)?;
-            if found.is_symlink() {
-                real = match way.follow(&real).map_err(failed)? {
-                    Target::Inside(real) => real,
+            let to_fault = |e| archive::read_error(&e, &path_text);
+            let mut disk_path = entry.path();
+            let mut metadata = entry.metadata().map_err(to_fault)?;
+            if metadata.is_symlink() {
+                disk_path = match dir.ancestors.follow(&disk_path).map_err(to_fault)? {
+                    Target::Inside(disk_path) => disk_path,
                     Target::Outside(target) => {
-                        return Err(link_out(&text, &target.to_string_lossy()));
+                        return Err(escaping_link_error(&path_text, &target.to_string_lossy()));
                     }
                     Target::Nowhere(target) => {
-                        tree.link(&raw, target.as_os_str().as_bytes())?;
+                        tree.add_link(&tree_path, target.as_os_str().as_bytes())?;
                         continue;
                     }
                 };
-                found = fs::metadata(&real).map_err(failed)?;
-                if found.is_dir() {
-                    tree.linked.insert(text.to_string());
+                metadata = fs::metadata(&disk_path).map_err(to_fault)?;
+                if metadata.is_dir() {
+                    tree.linked_dirs.insert(path_text.to_string());
                 }
             }
 
-            if found.is_dir() {
-                tree.directory(&raw)?;
-                waiting.push((real.clone(), raw, way.down(real)));
+            if metadata.is_dir() {
+                tree.add_directory(&tree_path)?;
+                pending.push(PendingDir {
+                    ancestors: dir.ancestors.descend(disk_path.clone()),
+                    disk_path,
+                    tree_path,
+                });
             } else {
-                one(&real, &raw, &found, tree)?;
+                read_file(&disk_path, &tree_path, &metadata, tree)?;
             }
         }
     }
-    read_lua(ignored, tree);
+    read_ignored_dirs(ignored, tree);
     Ok(String::from_utf8_lossy(&prefix).into_owned())
+}
+
+/// Sorted, because the file system's order must not decide which files are kept when a budget runs out.
+fn sorted_entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Fault> {
+    let mut entries = fs::read_dir(dir)
+        .and_then(Iterator::collect::<io::Result<Vec<_>>>)
+        .map_err(|e| archive::read_error(&e, &dir.to_string_lossy()))?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    Ok(entries)
 }
 
 /// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec may list some. Nothing there is an
 /// error. The deepest of these directories come first: they are more likely part of a library.
-fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
-    waiting.sort_by_key(|(_, raw)| raw.iter().filter(|byte| **byte == b'/').count());
+fn read_ignored_dirs(mut pending: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
+    pending.sort_by_key(|(_, tree_path)| tree_path.iter().filter(|byte| **byte == b'/').count());
     for _ in 0..MAX_ENTRIES {
-        let Some((real, raw)) = waiting.pop() else {
+        let Some((disk_path, tree_path)) = pending.pop() else {
             return;
         };
-        let Ok(found) = fs::symlink_metadata(&real) else {
+        let Ok(metadata) = fs::symlink_metadata(&disk_path) else {
             continue;
         };
-        if found.is_dir() {
-            let mut names: Vec<_> = fs::read_dir(&real)
+        if metadata.is_dir() {
+            let mut names: Vec<_> = fs::read_dir(&disk_path)
                 .into_iter()
                 .flatten()
                 .flatten()
@@ -99,47 +122,64 @@ fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
                 .collect();
             names.retain(|name| !name.as_bytes().starts_with(b"."));
             names.sort();
-            waiting.extend(names.iter().map(|name| (real.join(name), join(&raw, name))));
-        } else if raw.ends_with(b".lua") {
-            drop(one(&real, &raw, &found, tree));
+            pending.extend(
+                names
+                    .iter()
+                    .map(|name| (disk_path.join(name), join(&tree_path, name))),
+            );
+        } else if tree_path.ends_with(b".lua") {
+            drop(read_file(&disk_path, &tree_path, &metadata, tree));
         }
     }
 }
 
-fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(), Fault> {
-    let text = String::from_utf8_lossy(raw);
-    let failed = |e: io::Error| archive::unreadable(&e, &text);
+fn read_file(
+    file: &Path,
+    tree_path: &[u8],
+    metadata: &Metadata,
+    tree: &mut Tree,
+) -> Result<(), Fault> {
+    let path_text = String::from_utf8_lossy(tree_path);
+    let to_fault = |e: io::Error| archive::read_error(&e, &path_text);
 
-    if !found.is_file() {
-        let message = format!("{} is neither a file nor a directory", shown(&text));
+    if !metadata.is_file() {
+        let message = format!(
+            "{} is neither a file nor a directory",
+            quote_name(&path_text)
+        );
         return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
     }
-    if found.permissions().mode() & 0o6000 != 0 {
-        let message = format!("{} is set-user-id or set-group-id", shown(&text));
+    if metadata.permissions().mode() & archive::SET_ID_BITS != 0 {
+        let message = format!("{} is set-user-id or set-group-id", quote_name(&path_text));
         return Err(refused(Code::MODE_NOT_ALLOWED, message));
     }
-    if !Tree::wants(&text) {
-        return tree.unread(raw, Body::Foreign);
+    if !Tree::should_read(&path_text) {
+        return tree.add_unread_file(tree_path, Body::Irrelevant);
     }
 
-    let open = File::open(file).map_err(failed)?;
-    let opened = open.metadata().map_err(failed)?;
+    let handle = File::open(file).map_err(to_fault)?;
+    let opened_metadata = handle.metadata().map_err(to_fault)?;
     // If a link had replaced the file in between, the open would have followed it.
-    if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
+    if (opened_metadata.dev(), opened_metadata.ino()) != (metadata.dev(), metadata.ino()) {
         return Err(refused(
             Code::FILE_CHANGED,
-            format!("{} was replaced while it was read", shown(&text)),
+            format!("{} was replaced while it was read", quote_name(&path_text)),
         ));
     }
 
-    if opened.len() > MAX_FILE_BYTES {
-        return tree.unread(raw, Body::Dropped(opened.len()));
+    if opened_metadata.len() > MAX_FILE_BYTES {
+        return tree.add_unread_file(tree_path, Body::OverLimit(opened_metadata.len()));
     }
-    let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;
-    if read != opened.len() {
+    // One byte more than expected reveals a file that has grown.
+    let bytes_read = tree.add_file(
+        tree_path,
+        opened_metadata.len(),
+        &mut handle.take(opened_metadata.len() + 1),
+    )?;
+    if bytes_read != opened_metadata.len() {
         return Err(refused(
             Code::FILE_CHANGED,
-            format!("{} was written while it was read", shown(&text)),
+            format!("{} was written while it was read", quote_name(&path_text)),
         ));
     }
     Ok(())
@@ -154,15 +194,15 @@ fn join(prefix: &[u8], name: &OsStr) -> Vec<u8> {
 }
 
 /// `kong/plugins/NAME`, `kong/plugins` or `kong`, if the directory is one of those.
-fn kong_path_prefix(real: &Path) -> Vec<u8> {
-    let names: Vec<&OsStr> = real.iter().collect();
-    let prefix = match names.as_slice() {
+fn kong_path_prefix(disk_path: &Path) -> Vec<u8> {
+    let names: Vec<&OsStr> = disk_path.iter().collect();
+    let prefix_parts = match names.as_slice() {
         [.., kong, plugins, _] if *kong == "kong" && *plugins == "plugins" => 3,
         [.., kong, plugins] if *kong == "kong" && *plugins == "plugins" => 2,
-        [.., kong] if *kong == "kong" && real.join("plugins").is_dir() => 1,
+        [.., kong] if *kong == "kong" && disk_path.join("plugins").is_dir() => 1,
         _ => 0,
     };
-    names[names.len() - prefix..]
+    names[names.len() - prefix_parts..]
         .iter()
         .collect::<PathBuf>()
         .into_os_string()

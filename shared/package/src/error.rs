@@ -4,15 +4,19 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
+const MAX_NAME_CHARS: usize = 120;
+const MAX_LISTED_NAMES: usize = 20;
+
 /// An error with the usual hint for its code.
+// RENAME: packing_error
 pub fn refused(code: Code, message: impl Into<String>) -> Fault {
     let hint = default_hint(&code);
     Fault::new(code, message).hint(hint)
 }
 
 /// A name out of an archive, quoted and cut, so that it cannot break a terminal or a log line.
-pub(super) fn shown(name: &str) -> String {
-    let cut: String = name.chars().take(120).collect();
+pub(super) fn quote_name(name: &str) -> String {
+    let cut: String = name.chars().take(MAX_NAME_CHARS).collect();
     if cut.len() < name.len() {
         format!("{cut:?}…")
     } else {
@@ -20,12 +24,12 @@ pub(super) fn shown(name: &str) -> String {
     }
 }
 
-/// The first of several such names.
-pub(super) fn shown_all(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+/// Quotes and joins the first few of several names.
+pub(super) fn quote_names(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     names
         .into_iter()
-        .take(20)
-        .map(|name| shown(name.as_ref()))
+        .take(MAX_LISTED_NAMES)
+        .map(|name| quote_name(name.as_ref()))
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -96,6 +100,7 @@ fn default_hint(code: &Code) -> &'static str {
 ///
 /// # Errors
 /// `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`.
+// RENAME: parse_plugin_name
 pub fn plugin_name(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|e| {
         let hint = match e.code {

@@ -4,20 +4,20 @@
 mod shadow;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
-use super::error::{refused, shown};
-use super::layout::MARKS;
+use super::error::{quote_name, refused};
+use super::layout::ENTRY_POINTS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
 use super::source::LoadOptions;
-use super::{Package, check, path, sorted};
+use super::{Package, check, path, sort_and_hash};
 
-pub(super) use shadow::is_on_all;
+pub(super) use shadow::is_in_every_kong;
 pub use shadow::{module_name, refuse_shadows, shadows};
 
 type Files = Vec<(String, Vec<u8>)>;
@@ -30,37 +30,40 @@ impl Package {
     /// `MULTIPLE_PLUGINS`.
     pub fn with_extras(mut self, extras: Files) -> Result<Self, Fault> {
         for (file, _) in &extras {
-            fits(&self.plugin, file)?;
+            check_module_path(&self.plugin, file)?;
         }
-        check::extras(&self, &extras)?;
-        self.extras = sorted(extras);
+        check::check_extra_modules(&self, &extras)?;
+        self.extras = sort_and_hash(extras);
         Ok(self.with_fresh_version())
     }
 }
 
 /// Checks whether a path can be an extra module of `plugin`.
-pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
+pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), Fault> {
     let invalid = |why: &str| {
         Err(refused(
             Code::MODULE_INVALID,
-            format!("{} {why}", shown(file)),
+            format!("{} {why}", quote_name(file)),
         ))
     };
-    path::clean(file.as_bytes())?;
+    path::normalize(file.as_bytes())?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
     }
-    let own = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    if own || path::hidden(file) || file.trim_end_matches(".lua").contains('.') {
+    let is_in_plugin_dir = file.starts_with(&format!("kong/plugins/{plugin}/"));
+    if is_in_plugin_dir || path::is_hidden(file) || file.trim_end_matches(".lua").contains('.') {
         return invalid("cannot be a module beside the plugin");
     }
-    if let Some(place) = path::in_root(file) {
+    if let Some(place) = path::split_at_lua_root(file) {
         if is_bundled(place.name) {
-            let message = format!("{} belongs to a plugin that comes with Kong", shown(file));
+            let message = format!(
+                "{} belongs to a plugin that comes with Kong",
+                quote_name(file)
+            );
             return Err(refused(Code::PLUGIN_BUNDLED, message));
         }
-        if MARKS.contains(&place.rest) {
-            let message = format!("{} belongs to another plugin", shown(file));
+        if ENTRY_POINTS.contains(&place.rest) {
+            let message = format!("{} belongs to another plugin", quote_name(file));
             return Err(Fault::new(Code::MULTIPLE_PLUGINS, message)
                 .hint("install each plugin separately; only modules can be packed with a plugin"));
         }
@@ -75,70 +78,93 @@ pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
 /// Those of [`super::load`] and [`Package::with_extras`]; `NO_MODULES_FOUND`, `NOT_A_DEPENDENCY`,
 /// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`, `MODULE_CONFLICT` for two modules with one
 /// name and different content, and `MODULE_SHADOWS` unless that is allowed.
+// RENAME: add_dependencies
 pub fn gather(
     package: Package,
     dependencies: &[PathBuf],
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<Package, Fault> {
-    let own = package.plugin.to_string();
-    let present = package
-        .extras
-        .iter()
-        .map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
-    // Each module with the name of the source that brought it.
-    let mut all: BTreeMap<String, (Vec<u8>, String)> = present.collect();
+    let mut modules = BTreeMap::new();
+    for file in &package.extras {
+        let module = SourcedModule {
+            bytes: file.bytes.clone(),
+            source: package.plugin.to_string(),
+        };
+        modules.insert(file.entry.path.clone(), module);
+    }
 
     for dependency in dependencies {
         let name = dependency
             .file_name()
             .unwrap_or(dependency.as_os_str())
             .to_string_lossy();
-        let named = |e: Fault| Fault {
-            message: format!("{name}: {}", e.message),
-            ..e
-        };
-        let files = RockContents::read(dependency, lua)
-            .and_then(RockContents::library)
-            .map_err(named)?;
-        if files.is_empty() {
-            let message = format!(
-                "{} has no modules: it is no rock, and no rockspec lists any",
-                dependency.display()
-            );
-            return Err(Fault::new(Code::NO_MODULES_FOUND, message)
-                .hint("give its .rock, or a directory or archive with its rockspec"));
-        }
-        if !options.allow_shadow {
-            refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs)
-                .map_err(named)?;
-        }
-
-        for (path, bytes) in files {
-            match all.get(&path) {
-                Some((other, first)) if *other != bytes => {
-                    let message = format!(
-                        "the module {} occurs twice, with different content: in {first} and in {name}",
-                        shown(&path)
-                    );
-                    return Err(Fault::new(Code::MODULE_CONFLICT, message).hint(
-                        "give only one of the dependencies that have it, or make both the same",
-                    ));
-                }
-                _ => drop(all.insert(path, (bytes, name.to_string()))),
+        for (path, bytes) in read_dependency(dependency, &name, options, lua)? {
+            if let Some(earlier) = modules.get(&path)
+                && earlier.bytes != bytes
+            {
+                let message = format!(
+                    "the module {} occurs twice, with different content: in {} and in {name}",
+                    quote_name(&path),
+                    earlier.source
+                );
+                return Err(Fault::new(Code::MODULE_CONFLICT, message).hint(
+                    "give only one of the dependencies that have it, or make both the same",
+                ));
             }
+            modules.insert(
+                path,
+                SourcedModule {
+                    bytes,
+                    source: name.to_string(),
+                },
+            );
         }
     }
 
-    let mut package = package.with_extras(
-        all.into_iter()
-            .map(|(path, (bytes, _))| (path, bytes))
-            .collect(),
-    )?;
-    if let Some(said) = &options.version {
-        package.version.clone_from(said);
+    let extras = modules
+        .into_iter()
+        .map(|(path, module)| (path, module.bytes))
+        .collect();
+    let mut package = package.with_extras(extras)?;
+    if let Some(version) = &options.version {
+        package.version.clone_from(version);
     }
     Ok(package)
+}
+
+struct SourcedModule {
+    bytes: Vec<u8>,
+    /// The plugin or dependency that it came from, for messages.
+    source: String,
+}
+
+fn read_dependency(
+    dependency: &Path,
+    name: &str,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<Files, Fault> {
+    let prefix_name = |error: Fault| Fault {
+        message: format!("{name}: {}", error.message),
+        ..error
+    };
+    let files = RockContents::read(dependency, lua)
+        .and_then(RockContents::into_library_modules)
+        .map_err(prefix_name)?;
+    if files.is_empty() {
+        let message = format!(
+            "{} has no modules: it is no rock, and no rockspec lists any",
+            dependency.display()
+        );
+        return Err(Fault::new(Code::NO_MODULES_FOUND, message)
+            .hint("give its .rock, or a directory or archive with its rockspec"));
+    }
+    if !options.allow_shadow {
+        refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs)
+            .map_err(prefix_name)?;
+    }
+    Ok(files)
 }
 
 #[cfg(test)]
@@ -154,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_extra_modules() {
+    fn invalid_extra_modules_are_rejected() {
         for (path, code) in [
             ("resty/foo.so", "MODULE_INVALID"),
             ("resty/foo.txt", "MODULE_INVALID"),
@@ -167,8 +193,8 @@ mod tests {
             ("/foo.lua", "PATH_ESCAPE"),
             (".hidden/foo.lua", "MODULE_INVALID"),
         ] {
-            let refused = plain("mine").with_extras(vec![(path.to_owned(), b"x".to_vec())]);
-            assert_eq!(refused.unwrap_err().code, Code::parse(code), "{path}");
+            let result = plain("mine").with_extras(vec![(path.to_owned(), b"x".to_vec())]);
+            assert_eq!(result.unwrap_err().code, Code::parse(code), "{path}");
         }
         let bytecode = vec![("resty/foo.lua".to_owned(), b"\x1bLJ\x02".to_vec())];
         assert_eq!(
@@ -194,21 +220,22 @@ mod tests {
                 b"return 2".to_vec(),
             ),
         ];
-        let more = plain.clone().with_extras(extras.clone()).unwrap();
-        assert_ne!(more.digest(), plain.digest());
+        let extended = plain.clone().with_extras(extras.clone()).unwrap();
+        assert_ne!(extended.digest(), plain.digest());
         let other = vec![
             extras[0].clone(),
             (extras[1].0.clone(), b"return 3".to_vec()),
         ];
         assert_ne!(
             plain.clone().with_extras(other).unwrap().digest(),
-            more.digest()
+            extended.digest()
         );
         assert_eq!(
             plain.clone().with_extras(Vec::new()).unwrap().digest(),
             plain.digest()
         );
-        let read = Package::from_artifact(&more.to_artifact()).unwrap();
-        assert_eq!((read.digest(), &read.extras), (more.digest(), &more.extras));
+        let read = Package::from_artifact(&extended.to_artifact()).unwrap();
+        assert_eq!(read.digest(), extended.digest());
+        assert_eq!(read.extras, extended.extras);
     }
 }

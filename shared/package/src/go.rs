@@ -6,6 +6,9 @@
 //! linux-amd64/NAME      at least one executable
 //! linux-arm64/NAME
 //! ```
+//!
+//! [`load`] packs such a release. This file checks its files, and reads and writes its artifact as
+//! a stream, because members and agents hold no executable in memory.
 
 mod dump;
 mod find;
@@ -23,16 +26,16 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP};
 use sha2::{Digest as _, Sha256};
 
-use super::archive::{fill, truncated, unreadable};
+use super::archive::{fill, read_error, truncated};
 use super::artifact::{self, BLOCK, ExecutableSink, OTHER_BYTES, not_canonical};
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
 use super::{DECLARATION, Package, PackagedFile, hash_tree, rock};
 pub use dump::Dump;
-pub(super) use find::is_kept;
+pub(super) use find::is_relevant_file;
 pub use find::load;
 use format::Format;
-pub(super) use format::HEAD;
+pub(super) use format::HEAD_LEN;
 
 /// Checks the files of a release, as [`read_artifact`] does.
 pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
@@ -40,17 +43,17 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
         check_size(plugin, path, bytes.len() as u64)?;
         check_content(plugin, path, bytes)?;
     }
-    has_executable(plugin, files.iter().map(|(path, _)| path))
+    require_executable(plugin, files.iter().map(|(path, _)| path))
 }
 
 fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     match Architecture::of_executable(plugin, path) {
-        Some(_) => at_most(path, size, MAX_EXECUTABLE),
-        None if [DUMP, DECLARATION].contains(&path) => at_most(path, size, MAX_FILE_BYTES),
+        Some(_) => check_size_limit(path, size, MAX_EXECUTABLE),
+        None if [DUMP, DECLARATION].contains(&path) => check_size_limit(path, size, MAX_FILE_BYTES),
         None => {
             let message = format!(
                 "{} cannot be a file of a plugin that has a {DUMP}",
-                shown(path)
+                quote_name(path)
             );
             Err(Fault::new(Code::PATH_INVALID, message)
                 .hint(format!("if the plugin is in Lua, delete {DUMP}")))
@@ -58,13 +61,13 @@ fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     }
 }
 
-fn at_most(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
+fn check_size_limit(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
     if size <= limit {
         return Ok(());
     }
     let message = format!(
         "{} has {size} bytes, but at most {limit} are allowed",
-        shown(path)
+        quote_name(path)
     );
     Err(Fault::new(Code::ARCHIVE_TOO_LARGE, message)
         .hint("build it without symbols: go build -ldflags='-s -w'"))
@@ -75,7 +78,7 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
     if path == DUMP {
         let dump = Dump::parse(bytes).map_err(|why| not_canonical(&format!("{DUMP} {why}")))?;
         if dump.name() != plugin.as_str() {
-            let message = format!("{DUMP} describes {}, not {plugin}", shown(dump.name()));
+            let message = format!("{DUMP} describes {}, not {plugin}", quote_name(dump.name()));
             return Err(refused(Code::NAME_MISMATCH, message));
         }
     }
@@ -87,7 +90,7 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
     }
 }
 
-fn has_executable<'a>(
+fn require_executable<'a>(
     plugin: &PluginName,
     mut paths: impl Iterator<Item = &'a String>,
 ) -> Result<(), Fault> {
@@ -99,9 +102,12 @@ fn has_executable<'a>(
     )))
 }
 
-/// The plugin, if `first` is the block with which the artifact of a release in Go begins.
-pub(super) fn plugin_of_artifact(first: &[u8]) -> Option<PluginName> {
-    let path = (first.len() == BLOCK).then(|| Header::from_byte_slice(first).path_bytes())?;
+/// The plugin, if `first_block` is the block with which the artifact of a release in Go begins.
+pub(super) fn plugin_of_artifact(first_block: &[u8]) -> Option<PluginName> {
+    if first_block.len() != BLOCK {
+        return None;
+    }
+    let path = Header::from_byte_slice(first_block).path_bytes();
     let name = str::from_utf8(&path)
         .ok()?
         .strip_prefix("kong/plugins/")?
@@ -109,7 +115,7 @@ pub(super) fn plugin_of_artifact(first: &[u8]) -> Option<PluginName> {
     PluginName::parse(name.strip_suffix('/')?).ok()
 }
 
-/// Reads an artifact in one pass, and returns its outline.
+/// Reads an artifact in one pass. The executables go to `sink`; the package has only their digests.
 pub(super) fn read_artifact(
     plugin: PluginName,
     input: &mut dyn Read,
@@ -117,19 +123,21 @@ pub(super) fn read_artifact(
 ) -> Result<Package, Fault> {
     let mut files: Vec<PackagedFile> = Vec::new();
     while let Some((path, size)) = next_header(&plugin, input)? {
+        // A canonical artifact has its files sorted, and each only once.
         if files.last().is_some_and(|last| last.entry.path >= path) {
             return Err(not_canonical(OTHER_BYTES));
         }
         files.push(read_file(&plugin, path, size, input, sink)?);
-        zeros(input, artifact::padding(size))?;
+        expect_zeros(input, artifact::padding(size))?;
     }
 
-    zeros(input, BLOCK)?;
-    if fill(input, &mut [0]).map_err(|e| unreadable(&e, ""))? > 0 {
+    // The loop has read the first of the two empty blocks at the end. Nothing may follow the second.
+    expect_zeros(input, BLOCK)?;
+    if fill(input, &mut [0]).map_err(|e| read_error(&e, ""))? > 0 {
         return Err(not_canonical(OTHER_BYTES));
     }
-    has_executable(&plugin, files.iter().map(|file| &file.entry.path))?;
-    Ok(Package::of_checked(plugin, files))
+    require_executable(&plugin, files.iter().map(|file| &file.entry.path))?;
+    Ok(Package::from_checked_files(plugin, files))
 }
 
 /// The path in the release and the size of the next file; `None` at the end.
@@ -137,23 +145,22 @@ fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(Stri
     let mut block = [0; BLOCK];
     input
         .read_exact(&mut block)
-        .map_err(|e| unreadable(&e, ""))?;
+        .map_err(|e| read_error(&e, ""))?;
     if block == [0; BLOCK] {
         return Ok(None);
     }
 
     let header = Header::from_byte_slice(&block);
-    let full = String::from_utf8_lossy(&header.path_bytes()).into_owned();
-    let size = header.entry_size();
-    let size = size
-        .ok()
-        .filter(|size| artifact::header(&full, *size).is_some_and(|h| *h.as_bytes() == block));
-    let path = full
-        .strip_prefix(&artifact::full_path(plugin, ""))
-        .map(str::to_owned);
-    path.zip(size)
-        .map(Some)
-        .ok_or_else(|| not_canonical(OTHER_BYTES))
+    let full_path = String::from_utf8_lossy(&header.path_bytes()).into_owned();
+    let size = header
+        .entry_size()
+        .map_err(|_| not_canonical(OTHER_BYTES))?;
+    let is_canonical =
+        artifact::header(&full_path, size).is_some_and(|expected| *expected.as_bytes() == block);
+    match full_path.strip_prefix(&artifact::full_path(plugin, "")) {
+        Some(path) if is_canonical => Ok(Some((path.to_owned(), size))),
+        _ => Err(not_canonical(OTHER_BYTES)),
+    }
 }
 
 fn read_file(
@@ -165,26 +172,27 @@ fn read_file(
 ) -> Result<PackagedFile, Fault> {
     check_size(plugin, &path, size)?;
     let is_executable = Architecture::of_executable(plugin, &path).is_some();
-    let mut content = Hashing {
+    let mut content = HashingReader {
         inner: input.take(size),
         hasher: Sha256::new(),
     };
 
     let mut bytes = Vec::new();
-    let kept = if is_executable { HEAD as u64 } else { size };
+    let bytes_to_keep = if is_executable { HEAD_LEN as u64 } else { size };
     content
         .by_ref()
-        .take(kept)
+        .take(bytes_to_keep)
         .read_to_end(&mut bytes)
-        .map_err(|e| unreadable(&e, &path))?;
+        .map_err(|e| read_error(&e, &path))?;
     check_content(plugin, &path, &bytes)?;
 
     if is_executable {
         sink(&path, &mut std::mem::take(&mut bytes).chain(&mut content))?;
-        io::copy(&mut content, &mut io::sink()).map_err(|e| unreadable(&e, &path))?;
+        // The digest must also cover what the sink did not read.
+        io::copy(&mut content, &mut io::sink()).map_err(|e| read_error(&e, &path))?;
     }
     if content.inner.limit() > 0 {
-        return Err(truncated(&shown(&path)));
+        return Err(truncated(&quote_name(&path)));
     }
     Ok(PackagedFile {
         entry: FileEntry {
@@ -196,9 +204,9 @@ fn read_file(
     })
 }
 
-fn zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
+fn expect_zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
     let block = &mut [0; BLOCK][..count];
-    input.read_exact(block).map_err(|e| unreadable(&e, ""))?;
+    input.read_exact(block).map_err(|e| read_error(&e, ""))?;
     if block.iter().all(|byte| *byte == 0) {
         Ok(())
     } else {
@@ -206,12 +214,12 @@ fn zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
     }
 }
 
-struct Hashing<R> {
+struct HashingReader<R> {
     inner: R,
     hasher: Sha256,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.hasher.update(&buffer[..read]);
@@ -231,7 +239,8 @@ pub fn write_artifact(dir: &Path, plugin: &PluginName, out: &mut impl Write) -> 
             File::open(dir.join(file.path))?,
         ))
     };
-    artifact::write(hash_tree(dir, plugin)?.1.into_iter().map(open), out)
+    let (_digest, files) = hash_tree(dir, plugin)?;
+    artifact::write(files.into_iter().map(open), out)
 }
 
 /// The name of the file and of the folder of [`archive`].
@@ -243,6 +252,7 @@ pub fn stem(package: &Package) -> String {
 ///
 /// # Errors
 /// None in practice: it writes to memory.
+// RENAME: write_archive
 pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
     let gz = ::flate2::GzBuilder::new()
         .mtime(0)

@@ -9,7 +9,7 @@ use kctl_shared::name::PluginName;
 use sha2::{Digest as _, Sha256};
 
 use super::FileEntry;
-use super::links::{ResolvedPath, Target};
+use super::links::{Ancestors, Target};
 
 /// Identifies the encoding below. Another encoding needs another value.
 const DOMAIN: &[u8] = b"kctl release 1\n";
@@ -43,31 +43,34 @@ pub fn digest_with<'a>(
     files: impl IntoIterator<Item = &'a FileEntry>,
     extras: impl IntoIterator<Item = &'a FileEntry>,
 ) -> Digest {
-    let (files, extras): (Vec<_>, Vec<_>) =
-        (files.into_iter().collect(), extras.into_iter().collect());
+    let extras: Vec<_> = extras.into_iter().collect();
     let mut hasher = Sha256::new();
-    let mut put = |bytes: &[u8]| hasher.update(bytes);
-    put(if extras.is_empty() {
+    hasher.update(if extras.is_empty() {
         DOMAIN
     } else {
         DOMAIN_WITH_EXTRAS
     });
-    put(&(plugin.as_str().len() as u64).to_be_bytes());
-    put(plugin.as_str().as_bytes());
-    for mut list in [Some(files), Some(extras).filter(|e| !e.is_empty())]
-        .into_iter()
-        .flatten()
-    {
-        list.sort_by_key(|file| &file.path);
-        put(&(list.len() as u64).to_be_bytes());
-        for file in list {
-            put(&(file.path.len() as u64).to_be_bytes());
-            put(file.path.as_bytes());
-            put(&file.sha256.0);
-            put(&file.size.to_be_bytes());
-        }
+    hash_text(&mut hasher, plugin.as_str());
+    hash_list(&mut hasher, files.into_iter().collect());
+    if !extras.is_empty() {
+        hash_list(&mut hasher, extras);
     }
     Digest(hasher.finalize().into())
+}
+
+fn hash_text(hasher: &mut Sha256, text: &str) {
+    hasher.update((text.len() as u64).to_be_bytes());
+    hasher.update(text);
+}
+
+fn hash_list(hasher: &mut Sha256, mut files: Vec<&FileEntry>) {
+    files.sort_by_key(|file| &file.path);
+    hasher.update((files.len() as u64).to_be_bytes());
+    for file in files {
+        hash_text(hasher, &file.path);
+        hasher.update(file.sha256.0);
+        hasher.update(file.size.to_be_bytes());
+    }
 }
 
 /// Reads a placed release again from disk: `dir` is the plugin's own directory (see [`hash_tree`]), `extras` are the
@@ -82,7 +85,7 @@ pub fn hash_release(
     extras: &[String],
 ) -> io::Result<(Digest, Vec<FileEntry>, Vec<FileEntry>)> {
     let (_, files) = hash_tree(dir, plugin)?;
-    let extra = |path: &String| {
+    let hash_extra = |path: &String| {
         let (sha256, size) = hash_file(&root.join(path))?;
         Ok(FileEntry {
             path: path.clone(),
@@ -90,7 +93,10 @@ pub fn hash_release(
             size,
         })
     };
-    let extras = extras.iter().map(extra).collect::<io::Result<Vec<_>>>()?;
+    let extras = extras
+        .iter()
+        .map(hash_extra)
+        .collect::<io::Result<Vec<_>>>()?;
     Ok((digest_with(plugin, &files, &extras), files, extras))
 }
 
@@ -104,13 +110,13 @@ pub fn hash_release(
 /// UTF-8.
 pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<FileEntry>)> {
     let mut files = Vec::new();
-    walk(&ResolvedPath::from(dir)?, dir, "", &mut files)?;
+    walk(&Ancestors::new(dir)?, dir, "", &mut files)?;
     files.sort();
     Ok((digest_of(plugin, &files), files))
 }
 
 fn walk(
-    way: &ResolvedPath,
+    ancestors: &Ancestors,
     dir: &Path,
     prefix: &str,
     files: &mut Vec<FileEntry>,
@@ -121,7 +127,7 @@ fn walk(
             format!("{} {what}", path.display()),
         ))
     };
-    if way.depth() > MAX_DEPTH {
+    if ancestors.depth() > MAX_DEPTH {
         return invalid("is too deep", dir);
     }
 
@@ -142,10 +148,10 @@ fn walk(
         };
         // This type is that of the link itself.
         let mut kind = entry.file_type()?;
-        let mut real = path.clone();
+        let mut real_path = path.clone();
         if kind.is_symlink() {
-            real = match way.follow(&path)? {
-                Target::Inside(real) => real,
+            real_path = match ancestors.follow(&path)? {
+                Target::Inside(real_path) => real_path,
                 Target::Outside(to) => {
                     return invalid(
                         &format!("is a link out of the tree, to {}", to.display()),
@@ -156,13 +162,18 @@ fn walk(
                     return invalid(&format!("is a broken link, to {}", to.display()), &path);
                 }
             };
-            kind = fs::metadata(&real)?.file_type();
+            kind = fs::metadata(&real_path)?.file_type();
         }
 
         if kind.is_dir() {
-            walk(&way.down(real.clone()), &real, &relative, files)?;
+            walk(
+                &ancestors.descend(real_path.clone()),
+                &real_path,
+                &relative,
+                files,
+            )?;
         } else if kind.is_file() {
-            let (sha256, size) = hash_file(&real)?;
+            let (sha256, size) = hash_file(&real_path)?;
             files.push(FileEntry {
                 path: relative,
                 sha256,

@@ -1,4 +1,4 @@
-//! Packs an archive in a process without Lua.
+//! Packs an uploaded archive on a member of the control plane, which runs no Lua.
 //!
 //! A rockspec can decide which files a release has. If one needs Lua, the import fails rather than give another digest than
 //! `kctl` would. Only a built rock is exempt: its files are already in place.
@@ -25,13 +25,13 @@ pub struct ImportedPackage {
 /// Reads rockspecs that only assign constants, and remembers the first other one.
 #[derive(Default)]
 struct ConstantEvaluator {
-    unread: OnceCell<Fault>,
+    first_error: OnceCell<Fault>,
 }
 
 impl Evaluator for ConstantEvaluator {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
         constants::read(name, source).inspect_err(|error| {
-            self.unread.get_or_init(|| error.clone());
+            self.first_error.get_or_init(|| error.clone());
         })
     }
 }
@@ -49,39 +49,38 @@ pub fn import(
     source::check_size(bytes.len() as u64)?;
 
     let mut tree = Tree::new();
-    let mut unpacked = MAX_UNPACKED;
-    archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+    let mut unpack_budget = MAX_UNPACKED;
+    archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
     let is_built = tree.is_built_rock();
-    let lua = ConstantEvaluator::default();
-    let mut sources = source::find_in_archive(tree, unpacked, file_name, options, &lua);
+    let evaluator = ConstantEvaluator::default();
+    let mut sources = source::find_in_archive(tree, unpack_budget, file_name, options, &evaluator);
 
     let mut warnings = Vec::new();
-    match lua.unread.into_inner() {
-        Some(unread) if is_built => {
+    match evaluator.first_error.into_inner() {
+        Some(first_error) if is_built => {
             warnings.push(format!(
                 "{}, so its dependencies and hooks were not read",
-                unread.message
+                first_error.message
             ));
             // LuaRocks built the plugin from this rockspec, and named the file after its version.
             if let Ok(Sources {
-                found: Outcome::Plugin(chosen),
+                outcome: Outcome::Plugin(chosen),
                 ..
             }) = &mut sources
-                && let Some((_, lists_plugin)) = &mut chosen.version
+                && let Some(version) = &mut chosen.version
             {
-                *lists_plugin = true;
+                version.lists_plugin = true;
             }
         }
-        Some(unread) => {
-            return Err(
-                unread.hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`")
-            );
+        Some(first_error) => {
+            return Err(first_error
+                .hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`"));
         }
         None => {}
     }
 
     let sources = sources?;
-    let is_bare = matches!(&sources.found, Outcome::Plugin(chosen) if chosen.is_bare);
+    let is_bare = matches!(&sources.outcome, Outcome::Plugin(chosen) if chosen.is_bare);
     let LoadedPackage {
         package,
         dependencies,
@@ -98,8 +97,9 @@ pub fn import(
     let libraries = dependencies
         .iter()
         .filter(|dependency| !is_platform(dependency));
-    warnings
-        .extend(libraries.map(|library| format!("not packed: {library}; the nodes must have it")));
+    warnings.extend(libraries.map(|into_library_modules| {
+        format!("not packed: {into_library_modules}; the nodes must have it")
+    }));
     warnings.extend(
         package
             .left_out

@@ -10,7 +10,7 @@ use kctl_shared::version::kong_line;
 use serde::{Deserialize, Serialize};
 
 /// A major and a minor number.
-type Line = (u16, u16);
+type MajorMinor = (u16, u16);
 
 /// Lines `NAME FROM-[TO] …`, with the first and the last version of Kong that have the module. The libraries include those of
 /// OpenResty. Their versions before 2.8 are not exact.
@@ -19,38 +19,41 @@ const TABLES: [&str; 2] = [
     include_str!("known_kong/libraries.txt"),
 ];
 /// Older versions count as this one.
-const FIRST: Line = (0, 14);
+const OLDEST: MajorMinor = (0, 14);
 /// Modules that are compiled into LuaJIT and nginx, and so have no file.
 const BUILT_IN: &str = "
     _G bit coroutine debug ffi io jit jit.opt jit.profile jit.util math ndk ngx ngx.upstream os package string string.buffer
     table table.clear table.clone table.isarray table.isempty table.new table.nkeys thread.exkeys
 ";
 
-static VERSIONS: LazyLock<HashMap<&str, Vec<RangeInclusive<Line>>>> = LazyLock::new(|| {
-    let range = |text: &str| {
-        let (from, to) = text.split_once('-')?;
-        Some(kong_line(from)?..=kong_line(to).unwrap_or((u16::MAX, 0)))
-    };
-    let rows = TABLES
-        .iter()
-        .flat_map(|table| table.lines())
-        .filter_map(|line| line.split_once(' '));
-    rows.map(|(name, ranges)| (name, ranges.split(' ').filter_map(range).collect()))
-        .collect()
-});
+static VERSIONS_BY_MODULE: LazyLock<HashMap<&str, Vec<RangeInclusive<MajorMinor>>>> =
+    LazyLock::new(|| {
+        let rows = TABLES
+            .iter()
+            .flat_map(|table| table.lines())
+            .filter_map(|line| line.split_once(' '));
+        rows.map(|(name, ranges)| (name, ranges.split(' ').filter_map(parse_range).collect()))
+            .collect()
+    });
+
+/// Parses `2.8-3.3`, or `3.4-` for a module that Kong still has.
+fn parse_range(text: &str) -> Option<RangeInclusive<MajorMinor>> {
+    let (from, to) = text.split_once('-')?;
+    Some(kong_line(from)?..=kong_line(to).unwrap_or((u16::MAX, 0)))
+}
 
 /// A version of Kong, with what a node reported about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownKong {
     /// `3.9`, `3.9.1`, `3.4.3.5-enterprise-edition`.
     pub version: String,
-    pub line: Line,
+    pub line: MajorMinor,
     pub shipped: Arc<Shipped>,
 }
 
 impl KnownKong {
     /// The newest version in the tables.
-    pub const NEWEST: Line = (3, 9);
+    pub const NEWEST: MajorMinor = (3, 9);
 
     /// `None` if `version` does not begin with two numbers.
     pub fn new(version: &str, shipped: Arc<Shipped>) -> Option<Self> {
@@ -62,7 +65,7 @@ impl KnownKong {
     }
 
     /// The Kong of a major and minor number, without a node.
-    pub fn of_line(line: Line) -> Self {
+    pub fn of_line(line: MajorMinor) -> Self {
         Self {
             version: format!("{}.{}", line.0, line.1),
             line,
@@ -71,20 +74,23 @@ impl KnownKong {
     }
 
     /// Whether this Kong has the module. `NAME.init` is the same as `NAME`.
+    // RENAME: has_module
     pub fn has(&self, module: &str) -> bool {
-        let is_listed = |name: &str| {
-            if !self.shipped.modules.is_empty() {
-                return self.shipped.modules.contains(name);
-            }
-            VERSIONS.get(name).is_some_and(|ranges| {
-                ranges
-                    .iter()
-                    .any(|range| range.contains(&self.line.max(FIRST)))
-            })
-        };
-        is_listed(module)
-            || module.strip_suffix(".init").is_some_and(is_listed)
+        self.has_file_for(module)
+            || module
+                .strip_suffix(".init")
+                .is_some_and(|name| self.has_file_for(name))
             || BUILT_IN.split_whitespace().any(|name| name == module)
+    }
+
+    fn has_file_for(&self, module: &str) -> bool {
+        if !self.shipped.modules.is_empty() {
+            return self.shipped.modules.contains(module);
+        }
+        let version = self.line.max(OLDEST);
+        VERSIONS_BY_MODULE
+            .get(module)
+            .is_some_and(|ranges| ranges.iter().any(|range| range.contains(&version)))
     }
 
     /// Whether a plugin of that name comes with this Kong.
@@ -92,17 +98,24 @@ impl KnownKong {
         self.has(&format!("kong.plugins.{plugin}.handler"))
     }
 
-    /// Whether `module` came to Kong only after `gone` had left it, so that it may be its replacement.
-    pub fn succeeds(module: &str, gone: &str) -> bool {
-        let came = VERSIONS.get(module).and_then(|ranges| ranges.first());
-        let left = VERSIONS.get(gone).and_then(|ranges| ranges.last());
-        came.zip(left)
-            .is_some_and(|(came, left)| came.start() > left.end())
+    /// Whether `module` came to Kong only after `removed_module` had left it, so that it may be its replacement.
+    // RENAME: may_replace
+    pub fn succeeds(module: &str, removed_module: &str) -> bool {
+        let first_range = VERSIONS_BY_MODULE
+            .get(module)
+            .and_then(|ranges| ranges.first());
+        let last_range = VERSIONS_BY_MODULE
+            .get(removed_module)
+            .and_then(|ranges| ranges.last());
+        first_range
+            .zip(last_range)
+            .is_some_and(|(first_range, last_range)| first_range.start() > last_range.end())
     }
 
     /// Whether any version in the tables has the module.
+    // RENAME: any_version_has
     pub fn any_has(module: &str) -> bool {
-        VERSIONS.contains_key(module) || Self::of_line(FIRST).has(module)
+        VERSIONS_BY_MODULE.contains_key(module) || Self::of_line(OLDEST).has(module)
     }
 }
 
@@ -118,7 +131,7 @@ mod tests {
 
     #[test]
     fn modules_depend_on_the_version() {
-        for (name, version, there) in [
+        for (name, version, is_present) in [
             ("kong.plugins.base_plugin", "2.8", true),
             ("kong.plugins.base_plugin", "3.0", false),
             ("kong.tools.utils", "2.8", true),
@@ -139,7 +152,7 @@ mod tests {
         ] {
             assert_eq!(
                 KnownKong::new(version, Arc::default()).unwrap().has(name),
-                there,
+                is_present,
                 "{name} {version}"
             );
         }

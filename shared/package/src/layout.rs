@@ -1,5 +1,16 @@
 //! Decides which files of a tree are the plugin's, and takes them out of the tree.
+//!
+//! Repositories, rocks and archives keep a plugin in many places. [`find`] has these steps:
+//!
+//! 1. [`search`] finds and runs the rockspecs; [`detect`] completes those that list no modules.
+//! 2. [`candidates`] finds every plugin in the tree, and picks the wanted one.
+//! 3. [`choose`] lists its files, which are then moved out of the tree.
+//! 4. [`extra_modules`] finds the modules outside its directory that are installed with it.
+//!
+//! An *entry point* is a plugin's handler or schema. A *bare* plugin is a folder with an entry
+//! point that is in no `kong/plugins/NAME` and that no rockspec lists.
 
+mod bare;
 mod candidates;
 mod choose;
 mod detect;
@@ -12,34 +23,42 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{plugin_name, refused, shown};
+use super::error::{plugin_name, quote_name, refused};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
-use super::tree::{Body, Node, Tree, link_inside};
+use super::tree::{Body, Node, Tree, link_in_plugin_error};
 use super::{LoadOptions, archive, artifact, naming, path};
-use candidates::Layout;
-use choose::Sources;
+use candidates::{Candidate, Layout};
+use choose::PluginSources;
 use extra_modules::ExtraModule;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
-pub(super) const MARKS: [&str; 4] = [
+pub(super) const ENTRY_POINTS: [&str; 4] = [
     "handler.lua",
     "handler/init.lua",
     "schema.lua",
     "schema/init.lua",
 ];
-const ELF: &[u8] = b"\x7fELF";
+const ELF_MAGIC: &[u8] = b"\x7fELF";
 
 type Files = Vec<(String, Vec<u8>)>;
 /// (path below `kong/plugins/NAME` or a Lua root, path in the tree)
 pub(super) type Listing = Vec<(String, String)>;
 
+/// What the user gave as the source of a plugin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SourceKind {
+    Directory,
+    Archive,
+}
+
+/// What to look for, and what is known about the source besides its tree.
 #[derive(Debug)]
 pub(super) struct Query<'a> {
     pub options: &'a LoadOptions,
     /// The name of the given file or directory, without an archive's extension.
     pub stem: &'a str,
-    pub archive: bool,
+    pub kind: SourceKind,
     /// The only rockspec to use, if the user gave one.
     pub rockspec: Option<RockspecFile>,
     /// Rockspecs of the archive around this one.
@@ -52,15 +71,28 @@ pub(super) struct ChosenPlugin {
     pub files: Files,
     /// (path below a Lua root, path in the tree) of `files`.
     pub origins: Listing,
-    pub beside: Vec<ExtraModule>,
-    /// Paths in the tree of files that may have been meant to be part of it, including those of `beside`.
-    pub nearby: Vec<String>,
+    pub extra_modules: Vec<ExtraModule>,
+    /// Paths in the tree of files that may have been meant to be part of it, including those of `extra_modules`.
+    pub nearby_files: Vec<String>,
     /// The plugin's rockspec.
     pub rockspec: Option<Rockspec>,
     /// Only its files show that it is a plugin, so its name is a guess.
     pub is_bare: bool,
-    /// The version in a rockspec, and whether that one lists the plugin.
-    pub version: Option<(String, bool)>,
+    pub version: Option<RockspecVersion>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct RockspecVersion {
+    pub version: String,
+    /// The rockspec lists the plugin. Otherwise it is merely the only one nearby.
+    pub lists_plugin: bool,
+}
+
+/// The files of an artifact.
+pub(super) struct ArtifactFiles {
+    pub plugin: PluginName,
+    pub files: Files,
+    pub extras: Files,
 }
 
 #[derive(Clone, Debug)]
@@ -78,97 +110,121 @@ pub(super) enum Outcome {
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
 pub(super) fn find(
-    mut tree: Tree,
+    tree: Tree,
     mut query: Query<'_>,
     lua: &dyn Evaluator,
 ) -> Result<Outcome, Fault> {
     let options = query.options;
     let wanted = query.options.name.as_ref();
-    let search = Search::new(&tree, query.archive);
+    let search = Search::new(&tree, query.kind);
     if !options.allow_native
         && let Some(file) = tree
             .nodes
             .keys()
-            .find(|p| search.usable(p) && path::native(p))
+            .find(|path| search.is_searchable(path) && path::is_native_library(path))
     {
-        return Err(native(file));
+        return Err(native_library_error(file));
     }
 
-    let named = query.rockspec.is_some() && !options.ignore_rockspec;
-    let mut rockspecs = match query.rockspec.take() {
-        _ if options.ignore_rockspec => Vec::new(),
-        Some(one) => vec![one],
-        None => search.rockspecs(&tree, lua),
-    };
-    query
-        .outer
-        .retain(|outer| rockspecs.iter().all(|r| r.stem != outer.stem));
-    rockspecs.append(&mut query.outer);
-    rockspecs
-        .iter_mut()
-        .filter_map(|f| f.read.as_mut().ok())
-        .for_each(|r| detect::modules(&tree, &search, r));
-
-    let found = match rockspecs.as_slice() {
-        [one] if named => candidates::of_rockspec(&tree, &search, one, wanted)?,
-        all => {
-            let read: Vec<&Rockspec> = all.iter().filter_map(|f| f.read.as_ref().ok()).collect();
-            candidates::all(&tree, &search, &read, wanted)
+    let is_rockspec_given = query.rockspec.is_some() && !options.ignore_rockspec;
+    let rockspecs = load_rockspecs(&tree, &search, &mut query, lua);
+    let candidates = match rockspecs.as_slice() {
+        [rockspec] if is_rockspec_given => {
+            candidates::of_rockspec(&tree, &search, rockspec, wanted)?
+        }
+        files => {
+            let parsed: Vec<&Rockspec> = files.iter().filter_map(RockspecFile::spec).collect();
+            candidates::find_all(&tree, &search, &parsed, wanted)
         }
     };
-    let names: BTreeSet<&str> = found.iter().map(|c| c.name.as_str()).collect();
+
+    let names: BTreeSet<&str> = candidates.iter().map(|c| c.name.as_str()).collect();
     if names.len() > 1 && wanted.is_none() {
         return Ok(Outcome::Several(
             names.into_iter().map(str::to_owned).collect(),
         ));
     }
-    let Some(chosen) = candidates::pick(&tree, &found, wanted)? else {
-        return match choose::hidden(&rockspecs) {
+    let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
+        return match choose::find_rockspec_error(&rockspecs) {
             Some(error) => Err(error),
-            None if query.archive => inner(tree, rockspecs, &search),
-            None => Err(nothing(&tree)),
+            None if query.kind == SourceKind::Archive => {
+                take_inner_archive(tree, rockspecs, &search)
+            }
+            None => Err(explain_missing_plugin(&tree)),
         };
     };
 
-    let others = found
+    let other_folders: Vec<&str> = candidates
         .iter()
-        .map(|c| c.folder.as_str())
-        .filter(|f| !f.is_empty() && *f != chosen.folder);
-    let others: Vec<&str> = others.collect();
-    let Sources {
+        .map(|other| other.folder.as_str())
+        .filter(|folder| !folder.is_empty() && *folder != chosen.folder)
+        .collect();
+    let plugin = extract_plugin(tree, &search, &query, &rockspecs, chosen, &other_folders)?;
+    Ok(Outcome::Plugin(Box::new(plugin)))
+}
+
+/// The rockspec that the user gave, or else those of the tree; then those of the outer archive.
+fn load_rockspecs(
+    tree: &Tree,
+    search: &Search,
+    query: &mut Query<'_>,
+    lua: &dyn Evaluator,
+) -> Vec<RockspecFile> {
+    let mut rockspecs = match query.rockspec.take() {
+        _ if query.options.ignore_rockspec => Vec::new(),
+        Some(rockspec) => vec![rockspec],
+        None => search.rockspecs(tree, lua),
+    };
+    query
+        .outer
+        .retain(|outer| rockspecs.iter().all(|file| file.stem != outer.stem));
+    rockspecs.append(&mut query.outer);
+
+    for file in &mut rockspecs {
+        if let Ok(rockspec) = &mut file.parsed {
+            detect::detect_modules(tree, search, rockspec);
+        }
+    }
+    rockspecs
+}
+
+/// Takes the chosen plugin's files out of the tree, and finds its name, version and extra modules.
+fn extract_plugin(
+    mut tree: Tree,
+    search: &Search,
+    query: &Query<'_>,
+    rockspecs: &[RockspecFile],
+    chosen: &Candidate,
+    other_folders: &[&str],
+) -> Result<ChosenPlugin, Fault> {
+    let PluginSources {
         list,
         rockspec,
-        above,
-    } = choose::sources(&tree, &search, &rockspecs, chosen)?;
+        base_dir,
+    } = choose::list_sources(&tree, search, rockspecs, chosen)?;
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }
     let files = take_listed(&mut tree, &list)?;
 
     let is_bare = chosen.layout == Layout::Bare;
-    let plugin = match wanted {
-        _ if !is_bare => plugin_name(&chosen.name)?,
-        Some(wanted) => wanted.clone(),
-        None => {
-            let mut around = vec![
-                path::file_name(&above),
-                search.wrapping.as_str(),
-                query.stem,
-            ];
-            around.retain(|n| !n.is_empty());
-            let over = rockspecs.iter().filter(|f| search::over(&f.dir, &above));
-            let read: Vec<&Rockspec> = over.filter_map(|f| f.read.as_ref().ok()).collect();
-            naming::guess(&around, &read, &files)?
-        }
+    let plugin = if !is_bare {
+        plugin_name(&chosen.name)?
+    } else if let Some(name) = &query.options.name {
+        name.clone()
+    } else {
+        guess_name(search, query, rockspecs, &base_dir, &files)?
     };
 
-    let elf = files.iter().find(|(_, bytes)| bytes.starts_with(ELF));
-    if let (false, Some((file, _))) = (options.allow_native, elf) {
-        return Err(native(file));
+    // A native library can hide under any file name.
+    if !query.options.allow_native
+        && let Some((file, _)) = files.iter().find(|(_, bytes)| bytes.starts_with(ELF_MAGIC))
+    {
+        return Err(native_library_error(file));
     }
 
-    let root = search::join(&above, "");
-    let root = (chosen.layout == Layout::Placed).then_some(root.as_str());
+    let root = search::join(&base_dir, "");
+    let root = (chosen.layout == Layout::KongPlugins).then_some(root.as_str());
     let source = extra_modules::Source {
         tree: &tree,
         plugin: &plugin,
@@ -176,50 +232,78 @@ pub(super) fn find(
         files: &files,
         root,
     };
-    let (beside, mut nearby) = extra_modules::find(&source, &search, rockspec.as_ref());
+    let (extra_modules, mut nearby_files) = extra_modules::find(&source, search, rockspec.as_ref());
 
-    let bare = is_bare.then_some(above.as_str());
-    let told = tree
-        .nodes
-        .iter()
-        .filter(|(p, n)| matches!(n, Node::File(_)) && search.usable(p) && worth_telling(p, bare))
-        // Files of another plugin were not meant to be part of this one.
-        .filter(|(p, _)| !others.iter().any(|folder| search::over(folder, p)));
-    nearby.extend(told.map(|(p, _)| p.clone()));
-    nearby.sort_unstable();
-    nearby.dedup();
+    // The user is told about remaining files that may have been meant to be part of the plugin.
+    let bare_dir = is_bare.then_some(base_dir.as_str());
+    for file in search.files(&tree) {
+        let is_of_other_plugin = other_folders
+            .iter()
+            .any(|folder| search::is_at_or_above(folder, file));
+        if may_belong_to_plugin(file, bare_dir) && !is_of_other_plugin {
+            nearby_files.push(file.to_owned());
+        }
+    }
+    nearby_files.sort_unstable();
+    nearby_files.dedup();
 
     let origins = list
         .into_iter()
         .map(|(rest, from)| (artifact::full_path(&plugin, &rest), from))
         .collect();
-    let version = choose::version(&rockspecs, rockspec.as_ref(), plugin.as_str(), &above);
-    Ok(Outcome::Plugin(Box::new(ChosenPlugin {
+    let version = choose::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
+    Ok(ChosenPlugin {
         plugin,
         files,
-        beside,
+        extra_modules,
         origins,
-        nearby,
+        nearby_files,
         rockspec,
         is_bare,
         version,
-    })))
+    })
+}
+
+/// Names the bare plugin in `folder` after its code, or the directories and rockspecs around it.
+fn guess_name(
+    search: &Search,
+    query: &Query<'_>,
+    rockspecs: &[RockspecFile],
+    folder: &str,
+    files: &Files,
+) -> Result<PluginName, Fault> {
+    let mut dir_names = vec![
+        path::file_name(folder),
+        search.wrapping_dir.as_str(),
+        query.stem,
+    ];
+    dir_names.retain(|name| !name.is_empty());
+    let enclosing_specs: Vec<&Rockspec> = rockspecs
+        .iter()
+        .filter(|file| search::is_at_or_above(&file.dir, folder))
+        .filter_map(RockspecFile::spec)
+        .collect();
+    naming::guess_name(&dir_names, &enclosing_specs, files)
 }
 
 /// The plugin whose handler or schema has this path below a Lua root.
-pub(super) fn marked_plugin(module: &str) -> Option<&str> {
-    path::in_root(module)
-        .filter(|c| MARKS.contains(&c.rest))
+pub(super) fn plugin_of_entry_point(module: &str) -> Option<&str> {
+    path::split_at_lua_root(module)
+        .filter(|place| ENTRY_POINTS.contains(&place.rest))
         .map(|c| c.name)
 }
 
-/// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
-pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Fault> {
-    let mut names: Vec<&str> = tree.nodes.keys().filter_map(|p| marked_plugin(p)).collect();
+/// Splits the tree of an artifact into the files of its one `kong/plugins/NAME`, and extra modules.
+pub(super) fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
+    let mut names: Vec<&str> = tree
+        .nodes
+        .keys()
+        .filter_map(|path| plugin_of_entry_point(path))
+        .collect();
     names.dedup();
     let plugin = match names.as_slice() {
         [] => {
-            return Err(none(
+            return Err(no_plugin_error(
                 "it contains neither a handler.lua nor a schema.lua of a plugin",
             ));
         }
@@ -227,14 +311,14 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
         _ => return Err(artifact::not_canonical("it contains two plugins")),
     };
 
-    let own = format!("kong/plugins/{plugin}/");
+    let plugin_dir = format!("kong/plugins/{plugin}/");
     let mut files = Files::new();
     let mut extras = Files::new();
     for (file, node) in tree.nodes {
-        match (node, file.strip_prefix(&own)) {
+        match (node, file.strip_prefix(&plugin_dir)) {
             (Node::Directory, _) => {}
-            (Node::Link, _) => return Err(link_inside(&file)),
-            (Node::File(Body::Dropped(size)), _) => return Err(too_large(&file, size)),
+            (Node::Link, _) => return Err(link_in_plugin_error(&file)),
+            (Node::File(Body::OverLimit(size)), _) => return Err(too_large(&file, size)),
             (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
             (Node::File(Body::Kept(bytes)), None) if file.ends_with(".lua") => {
                 extras.push((file, bytes))
@@ -246,95 +330,89 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
             }
         }
     }
-    Ok((plugin, files, extras))
-}
-
-/// All files below `root` except dotfiles; in a bare directory only Lua and libraries, without tests.
-fn below(tree: &Tree, root: &str, bare: bool) -> Listing {
-    let below = search::below(&tree.nodes, root).filter(|(_, rest, node)| {
-        let skipped = path::hidden(rest) || bare && path::is_in_ignored_dir(rest);
-        let lua = rest.ends_with(".lua") || path::native(rest) || *rest == super::DECLARATION;
-        !skipped && !matches!(node, Node::Directory) && (!bare || lua || matches!(node, Node::Link))
-    });
-    below
-        .map(|(path, rest, _)| (rest.to_owned(), path.to_owned()))
-        .collect()
+    Ok(ArtifactFiles {
+        plugin,
+        files,
+        extras,
+    })
 }
 
 /// Takes the listed files out of the tree. One file may be listed as two modules.
 fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     let mut files: Files = Vec::new();
-    let mut taken = BTreeMap::new();
+    let mut index_by_path: BTreeMap<&String, usize> = BTreeMap::new();
     for (rest, path) in list {
-        let bytes = match taken.get(path) {
-            Some(at) => files
-                .get(*at)
-                .map(|(_, b): &(String, Vec<u8>)| b.clone())
-                .unwrap_or_default(),
-            None => take(tree, path)?,
+        let bytes = match index_by_path.get(path) {
+            Some(&index) => files[index].1.clone(),
+            None => take_file(tree, path)?,
         };
-        taken.entry(path).or_insert(files.len());
+        index_by_path.entry(path).or_insert(files.len());
         files.push((rest.clone(), bytes));
     }
     Ok(files)
 }
 
-fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
+fn take_file(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
     match tree.nodes.remove(path) {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
-        Some(Node::File(Body::Dropped(size))) => Err(too_large(path, size)),
-        Some(Node::Link) => Err(link_inside(path)),
-        Some(Node::Directory | Node::File(Body::Foreign)) | None => Err(archive::corrupt(format!(
-            "{} is not a file of the plugin",
-            shown(path)
-        ))),
+        Some(Node::File(Body::OverLimit(size))) => Err(too_large(path, size)),
+        Some(Node::Link) => Err(link_in_plugin_error(path)),
+        Some(Node::Directory | Node::File(Body::Irrelevant)) | None => Err(archive::corrupt(
+            format!("{} is not a file of the plugin", quote_name(path)),
+        )),
     }
 }
 
 /// The only archive inside this one, which may contain the plugin.
-fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, Fault> {
+fn take_inner_archive(
+    mut tree: Tree,
+    rockspecs: Vec<RockspecFile>,
+    search: &Search,
+) -> Result<Outcome, Fault> {
     let files = tree
         .nodes
         .iter()
-        .filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
+        .filter(|(_, node)| matches!(node, Node::File(Body::Kept(_) | Body::OverLimit(_))));
     let mut archives = files
-        .map(|(p, _)| p)
-        .filter(|p| search.usable(p) && path::archive(p));
+        .map(|(path, _)| path)
+        .filter(|path| search.is_searchable(path) && path::is_archive(path));
     let (Some(path), None) = (archives.next().cloned(), archives.next()) else {
-        return Err(nothing(&tree));
+        return Err(explain_missing_plugin(&tree));
     };
     let stem = naming::stem(path::file_name(&path)).to_owned();
     Ok(Outcome::Inner {
         stem,
-        bytes: take(&mut tree, &path)?,
+        bytes: take_file(&mut tree, &path)?,
         rockspecs,
     })
 }
 
 /// Whether a file beside the plugin may have been meant to be part of it.
-fn worth_telling(path: &str, bare: Option<&str>) -> bool {
-    if path::canonical(path).is_some() {
+fn may_belong_to_plugin(path: &str, bare_dir: Option<&str>) -> bool {
+    if path::split_plugin_path(path).is_some() {
         return false;
     }
-    let code = path.ends_with(".lua") || path::native(path) || path::declaration(path);
-    code || bare.is_some_and(|root| {
-        let name = path::file_name(path);
-        let document = [".md", ".rockspec", ".rock"]
-            .iter()
-            .any(|e| name.ends_with(e))
-            || !name.contains('.');
-        !document && path.starts_with(&search::join(root, ""))
-    })
+    if path.ends_with(".lua") || path::is_native_library(path) || path::is_declaration(path) {
+        return true;
+    }
+
+    // In a bare plugin's folder, data files count too, but not those like README.md and LICENSE.
+    let name = path::file_name(path);
+    let is_metadata = [".md", ".rockspec", ".rock"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix))
+        || !name.contains('.');
+    !is_metadata && bare_dir.is_some_and(|dir| path.starts_with(&search::join(dir, "")))
 }
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.
-fn nothing(tree: &Tree) -> Fault {
-    let has = |end: &str| {
+fn explain_missing_plugin(tree: &Tree) -> Fault {
+    let has_file_ending = |end: &str| {
         tree.nodes
             .keys()
-            .any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p))
+            .any(|path| path.ends_with(end) && !path::is_in_ignored_dir(path))
     };
-    let server = [
+    let languages_by_suffix = [
         ("go.mod", "Go"),
         (".go", "Go"),
         ("package.json", "JavaScript"),
@@ -343,31 +421,39 @@ fn nothing(tree: &Tree) -> Fault {
         (".js", "JavaScript"),
         (".ts", "JavaScript"),
     ];
-    match server.iter().find(|(end, _)| has(end)) {
-        Some((_, "a Wasm filter")) => none("it contains no Lua plugin, only a Wasm filter")
-            .hint("Kong loads filters through `wasm_filters_path`, not through `plugins`"),
-        Some((_, language)) => none(&format!(
+    match languages_by_suffix
+        .iter()
+        .find(|(end, _)| has_file_ending(end))
+    {
+        Some((_, "a Wasm filter")) => {
+            no_plugin_error("it contains no Lua plugin, only a Wasm filter")
+                .hint("Kong loads filters through `wasm_filters_path`, not through `plugins`")
+        }
+        Some((_, language)) => no_plugin_error(&format!(
             "it contains no Lua plugin; it seems to be a plugin for a plugin server, in {language}"
         ))
         .hint("kctl installs only Lua plugins; Kong runs others through `pluginserver_names`"),
-        None => none("it contains neither a handler.lua nor a schema.lua of a plugin"),
+        None => no_plugin_error("it contains neither a handler.lua nor a schema.lua of a plugin"),
     }
 }
 
-fn none(why: &str) -> Fault {
+fn no_plugin_error(why: &str) -> Fault {
     refused(Code::NO_PLUGIN_FOUND, why)
 }
 
-fn native(path: &str) -> Fault {
+fn native_library_error(path: &str) -> Fault {
     refused(
         Code::NATIVE_NOT_ALLOWED,
-        format!("{} is a native library", shown(path)),
+        format!("{} is a native library", quote_name(path)),
     )
 }
 
 pub(super) fn too_large(path: &str, size: u64) -> Fault {
     refused(
         Code::ARCHIVE_TOO_LARGE,
-        format!("{} ({size} bytes) is too large for a release", shown(path)),
+        format!(
+            "{} ({size} bytes) is too large for a release",
+            quote_name(path)
+        ),
     )
 }

@@ -5,6 +5,9 @@
 //! rock, zip ─┼─▶ tree (checked names,┤                                       ─▶ Package ─▶ artifact (canonical tar)
 //! tar.gz    ─┘    no links, bounded) └─ naming: plugin name and version               ◀─ strict reader
 //! ```
+//! A *Lua root* is a directory on Lua's search path: the plugin is installed as `kong/plugins/NAME`
+//! below it. *Extra modules* are the other Lua files that are installed with the plugin.
+//!
 //!
 //! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error and never hold more
 //! than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`] runs rockspecs, and Kong and the
@@ -96,11 +99,11 @@ impl Package {
     /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`, `DUPLICATE_PATH`,
     /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
     pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, Fault> {
-        check::files(&plugin, &files)?;
-        Ok(Self::of_checked(plugin, sorted(files)))
+        check::check_plugin_files(&plugin, &files)?;
+        Ok(Self::from_checked_files(plugin, sort_and_hash(files)))
     }
 
-    fn of_checked(plugin: PluginName, files: Vec<PackagedFile>) -> Self {
+    fn from_checked_files(plugin: PluginName, files: Vec<PackagedFile>) -> Self {
         let mut package = Self {
             plugin,
             version: String::new(),
@@ -116,12 +119,12 @@ impl Package {
     }
 
     pub fn runtime(&self) -> Runtime {
-        Runtime::of(self.files.iter().map(|f| &f.entry.path))
+        Runtime::of(self.files.iter().map(|file| &file.entry.path))
     }
 
-    /// Those that it has an executable for.
+    /// The architectures that it has an executable for.
     pub fn architectures(&self) -> Vec<Architecture> {
-        Architecture::all_in(&self.plugin, self.files.iter().map(|f| &f.entry))
+        Architecture::all_in(&self.plugin, self.files.iter().map(|file| &file.entry))
     }
 
     /// The version of a plugin that names none.
@@ -141,23 +144,24 @@ impl Package {
     pub fn digest(&self) -> Digest {
         hash::digest_with(
             &self.plugin,
-            self.files.iter().map(|f| &f.entry),
-            self.extras.iter().map(|f| &f.entry),
+            self.files.iter().map(|file| &file.entry),
+            self.extras.iter().map(|file| &file.entry),
         )
     }
 
     /// All files with their paths relative to a Lua root, in the order of the artifact.
+    // RENAME: installed_files
     pub fn placed(&self) -> impl Iterator<Item = (String, &[u8])> {
-        let own = self.files.iter().map(|f| {
+        let plugin_files = self.files.iter().map(|file| {
             (
-                artifact::full_path(&self.plugin, &f.entry.path),
-                f.bytes.as_slice(),
+                artifact::full_path(&self.plugin, &file.entry.path),
+                file.bytes.as_slice(),
             )
         });
-        own.chain(
+        plugin_files.chain(
             self.extras
                 .iter()
-                .map(|f| (f.entry.path.clone(), f.bytes.as_slice())),
+                .map(|file| (file.entry.path.clone(), file.bytes.as_slice())),
         )
     }
 
@@ -165,20 +169,22 @@ impl Package {
     pub fn file(&self, path: &str) -> Option<&[u8]> {
         self.files
             .iter()
-            .find(|f| f.entry.path == path)
-            .map(|f| f.bytes.as_slice())
+            .find(|file| file.entry.path == path)
+            .map(|file| file.bytes.as_slice())
     }
 }
 
-fn sorted(mut files: Vec<(String, Vec<u8>)>) -> Vec<PackagedFile> {
+fn sort_and_hash(mut files: Vec<(String, Vec<u8>)>) -> Vec<PackagedFile> {
     files.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let file = |(path, bytes): (String, Vec<u8>)| PackagedFile {
-        entry: FileEntry {
-            path,
-            sha256: Digest::of(&bytes),
-            size: bytes.len() as u64,
-        },
-        bytes,
-    };
-    files.into_iter().map(file).collect()
+    files
+        .into_iter()
+        .map(|(path, bytes)| PackagedFile {
+            entry: FileEntry {
+                path,
+                sha256: Digest::of(&bytes),
+                size: bytes.len() as u64,
+            },
+            bytes,
+        })
+        .collect()
 }

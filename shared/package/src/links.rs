@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Directories from the root down to where a walk is, all links resolved.
+/// The directories from the root of a walk down to the current one, with all links resolved.
 #[derive(Clone, Debug)]
-pub(super) struct ResolvedPath(Vec<PathBuf>);
+pub(super) struct Ancestors(Vec<PathBuf>);
 
 /// Where a link leads.
 #[derive(Debug)]
@@ -18,10 +18,10 @@ pub(super) enum Target {
     Nowhere(PathBuf),
 }
 
-impl ResolvedPath {
+impl Ancestors {
     /// # Errors
-    /// That the directory cannot be found.
-    pub fn from(root: &Path) -> io::Result<Self> {
+    /// The directory does not exist.
+    pub fn new(root: &Path) -> io::Result<Self> {
         Ok(Self(vec![fs::canonicalize(root)?]))
     }
 
@@ -33,21 +33,23 @@ impl ResolvedPath {
         self.0.len()
     }
 
-    /// The way into a directory below; `real` has no links in it.
-    pub fn down(&self, real: PathBuf) -> Self {
-        let mut way = self.0.clone();
-        way.push(real);
-        Self(way)
+    /// Enters a subdirectory; `real_path` must have no links in it.
+    pub fn descend(&self, real_path: PathBuf) -> Self {
+        let mut directories = self.0.clone();
+        directories.push(real_path);
+        Self(directories)
     }
 
+    /// Finds where a link leads. A link to one of the ancestors would be a loop, so it leads nowhere.
+    ///
     /// # Errors
-    /// That the link cannot be read.
+    /// The link cannot be read.
     pub fn follow(&self, link: &Path) -> io::Result<Target> {
-        let said = fs::read_link(link)?;
+        let written_target = fs::read_link(link)?;
         Ok(match fs::canonicalize(link) {
-            Ok(real) if !real.starts_with(self.root()) => Target::Outside(said),
-            Ok(real) if !self.0.contains(&real) => Target::Inside(real),
-            Ok(_) | Err(_) => Target::Nowhere(said),
+            Ok(real_path) if !real_path.starts_with(self.root()) => Target::Outside(written_target),
+            Ok(real_path) if !self.0.contains(&real_path) => Target::Inside(real_path),
+            Ok(_) | Err(_) => Target::Nowhere(written_target),
         })
     }
 }

@@ -16,7 +16,7 @@ pub use tokens::{Span, Token, tokens};
 /// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work on hostile input.
 const MAX_SCAN: usize = 256 * 1024;
 /// How many assignments, calls of `require` and the like are read; a handler or rockspec has far fewer.
-const MAX_FOUND: usize = 2048;
+const MAX_FINDINGS: usize = 2048;
 /// Bytes of a constant: a chunk may double one with each line, and no name or version is this long.
 const MAX_CONSTANT: usize = 256;
 
@@ -57,19 +57,20 @@ pub struct Mention {
     pub line: usize,
 }
 
+/// What the scanner found in one file.
 #[derive(Debug, Default)]
 pub struct Scan {
     pub(super) assignments: Vec<Assignment>,
     /// Every call of `require`.
     pub requires: Vec<Require>,
-    /// Every use of one of [`WATCHED`] that is not a field of something else.
+    /// Every use of one of [`WATCHED_FUNCTIONS`] that is not a field of something else.
     pub mentions: Vec<Mention>,
     /// Every dictionary of nginx whose name is a constant.
     pub dicts: Vec<Mention>,
 }
 
 /// Functions that a reviewer of the code may want to know about: members of libraries, and global functions.
-const WATCHED: &[&str] = &[
+const WATCHED_FUNCTIONS: &[&str] = &[
     "os.exit",
     "os.execute",
     "os.remove",
@@ -89,65 +90,21 @@ impl Scan {
     /// Scans a chunk. Accepts any bytes.
     pub fn of(source: &[u8]) -> Self {
         let (tokens, spans) = tokens(&source[..source.len().min(MAX_SCAN)]);
-        let mut scan = Self::default();
-        let mut constants = BTreeMap::new();
-        let mut tables: Vec<usize> = Vec::new();
-        // Local names of `ngx.shared`.
-        let mut shared: Vec<&str> = Vec::new();
-        let mut blocks = Blocks::default();
-
-        for (at, token) in tokens.iter().enumerate() {
-            if scan.assignments.len() + scan.requires.len() + scan.mentions.len() + scan.dicts.len()
-                >= MAX_FOUND
-            {
+        let mut scanner = Scanner {
+            tokens: &tokens,
+            ..Scanner::default()
+        };
+        for (at, span) in spans.iter().enumerate() {
+            if scanner.scan.finding_count() >= MAX_FINDINGS {
                 break;
             }
-            let line = spans.get(at).map_or(0, |span| span.line);
-            blocks.follow(&tokens[..=at]);
-            match token {
-                Token::Sign(b'{') => tables.push(at + 1),
-                Token::Sign(b'}') => {
-                    tables.pop();
-                }
-                Token::Name("require") => scan
-                    .requires
-                    .extend(required(&tokens, at, line, &constants, &blocks)),
-                Token::Name(name) => {
-                    scan.mentions.extend(mentioned(&tokens, at, name, line));
-                    if let Some(behind) = shared_at(&tokens, at, &shared) {
-                        match dict(&tokens, behind, &constants) {
-                            Some(name) => scan.dicts.push(Mention { name, line }),
-                            None => shared.extend(given(&tokens, at, behind)),
-                        }
-                    }
-                }
-                Token::Assign => {
-                    let Some((key, member)) = key(&tokens, at, &constants) else {
-                        continue;
-                    };
-                    // In `local a, b = …` the first value is not b's.
-                    let several =
-                        tables.is_empty() && at >= 2 && tokens[at - 2] == Token::Sign(b',');
-                    let value = constant(&tokens, at + 1, &constants)
-                        .filter(|(_, next)| !several && ends(tokens.get(*next)))
-                        .map(|(text, _)| text);
-                    if let (true, false, Some(value)) = (tables.is_empty(), member, &value) {
-                        constants.insert(key.clone(), value.clone());
-                    }
-                    let depth = tables.len();
-                    let table = tables.last().copied().unwrap_or(0);
-                    scan.assignments.push(Assignment {
-                        key,
-                        value,
-                        depth,
-                        table,
-                        member,
-                    });
-                }
-                _ => {}
-            }
+            scanner.visit(at, span.line);
         }
-        scan
+        scanner.scan
+    }
+
+    fn finding_count(&self) -> usize {
+        self.assignments.len() + self.requires.len() + self.mentions.len() + self.dicts.len()
     }
 
     /// Constant arguments of `require`.
@@ -157,12 +114,11 @@ impl Scan {
 
     /// The first constant assigned to `key` as a field: in a table constructor, or as a member of something.
     pub fn field(&self, key: &str) -> Option<&str> {
-        let fields = self
-            .assignments
-            .iter()
-            .filter(|a| a.key == key && (a.member || a.depth > 0));
+        let fields = self.assignments.iter().filter(|assignment| {
+            assignment.key == key && (assignment.member || assignment.depth > 0)
+        });
         fields
-            .filter_map(|a| Some((a.depth, a.value.as_deref()?)))
+            .filter_map(|assignment| Some((assignment.depth, assignment.value.as_deref()?)))
             .min_by_key(|(depth, _)| *depth)
             .map(|(_, v)| v)
     }
@@ -171,12 +127,93 @@ impl Scan {
     pub fn has(&self, table: usize, key: &str) -> bool {
         self.assignments
             .iter()
-            .any(|a| a.table == table && a.key == key)
+            .any(|assignment| assignment.table == table && assignment.key == key)
+    }
+}
+
+/// The state of a scan. Here and below, `at` is an index into the tokens.
+#[derive(Default)]
+struct Scanner<'a> {
+    tokens: &'a [Token<'a>],
+    scan: Scan,
+    /// The variables that hold a constant string.
+    constants: BTreeMap<String, String>,
+    /// The ids of the table constructors around the current token; see [`Assignment::table`].
+    open_tables: Vec<usize>,
+    /// Local names of `ngx.shared`.
+    shared_aliases: Vec<&'a str>,
+    blocks: Blocks,
+}
+
+impl Scanner<'_> {
+    fn visit(&mut self, at: usize, line: usize) {
+        let tokens = self.tokens;
+        self.blocks.follow(&tokens[..=at]);
+        match &tokens[at] {
+            Token::Sign(b'{') => self.open_tables.push(at + 1),
+            Token::Sign(b'}') => {
+                self.open_tables.pop();
+            }
+            Token::Name("require") => {
+                let require = read_require(tokens, at, line, &self.constants, &self.blocks);
+                self.scan.requires.extend(require);
+            }
+            Token::Name(name) => {
+                self.scan
+                    .mentions
+                    .extend(read_mention(tokens, at, name, line));
+                self.visit_ngx_shared(at, line);
+            }
+            Token::Assign => self.visit_assignment(at),
+            _ => {}
+        }
+    }
+
+    /// Records `ngx.shared.NAME`, or the alias in `local alias = ngx.shared`.
+    fn visit_ngx_shared(&mut self, at: usize, line: usize) {
+        let Some(end) = find_ngx_shared_end(self.tokens, at, &self.shared_aliases) else {
+            return;
+        };
+        match read_dict_name(self.tokens, end, &self.constants) {
+            Some(name) => self.scan.dicts.push(Mention { name, line }),
+            None => self.shared_aliases.extend(read_alias(self.tokens, at, end)),
+        }
+    }
+
+    fn visit_assignment(&mut self, at: usize) {
+        let tokens = self.tokens;
+        let Some((key, member)) = read_assignment_key(tokens, at, &self.constants) else {
+            return;
+        };
+        let is_in_table = !self.open_tables.is_empty();
+
+        // In `local a, b = …` the first value is not b's.
+        let has_several_targets = !is_in_table && at >= 2 && tokens[at - 2] == Token::Sign(b',');
+        let value = match read_constant(tokens, at + 1, &self.constants) {
+            Some((text, end)) if !has_several_targets && can_end_expression(tokens.get(end)) => {
+                Some(text)
+            }
+            _ => None,
+        };
+
+        if !is_in_table
+            && !member
+            && let Some(value) = &value
+        {
+            self.constants.insert(key.clone(), value.clone());
+        }
+        self.scan.assignments.push(Assignment {
+            key,
+            value,
+            depth: self.open_tables.len(),
+            table: self.open_tables.last().copied().unwrap_or(0),
+            member,
+        });
     }
 }
 
 /// The `require` at `at`, if it is called there or handed to `pcall`.
-fn required(
+fn read_require(
     tokens: &[Token<'_>],
     at: usize,
     line: usize,
@@ -184,21 +221,28 @@ fn required(
     blocks: &Blocks,
 ) -> Option<Require> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
-    let name = |n: usize| match before(n) {
-        Some(Token::Name(name)) => *name,
+    let name_before = |n: usize| match before(n) {
+        Some(Token::Name(name_before)) => *name_before,
         _ => "",
     };
-    let conditional = blocks.is_in_if() || name(1) == "and";
+    let conditional = blocks.is_in_if() || name_before(1) == "and";
     let deferred = blocks.function().is_some();
+    // `x.require` is not the global function.
     if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
-    let dotted = |(text, _): (String, usize)| text.replace('/', ".");
-    let handed = before(1) == Some(&Token::Sign(b'(')) && matches!(name(2), "pcall" | "xpcall");
-    if handed && tokens.get(at + 1) == Some(&Token::Sign(b',')) {
+
+    let to_module_name = |(text, _): (String, usize)| text.replace('/', ".");
+    let is_pcall_argument =
+        before(1) == Some(&Token::Sign(b'(')) && matches!(name_before(2), "pcall" | "xpcall");
+    if is_pcall_argument && tokens.get(at + 1) == Some(&Token::Sign(b',')) {
         // xpcall takes its handler before the module.
-        let from = if name(2) == "pcall" { at + 2 } else { at + 4 };
-        let module = constant(tokens, from, constants).map(dotted);
+        let from = if name_before(2) == "pcall" {
+            at + 2
+        } else {
+            at + 4
+        };
+        let module = read_constant(tokens, from, constants).map(to_module_name);
         return Some(Require {
             module,
             line,
@@ -207,25 +251,26 @@ fn required(
             deferred,
         });
     }
+
     // `a or require "b"` can go on without the module, too.
-    let guarded = name(1) == "or" || blocks.function() == Some(Block::Protected);
+    let is_guarded = name_before(1) == "or" || blocks.function() == Some(Block::Protected);
     let module = match tokens.get(at + 1)? {
-        Token::Sign(b'(') => constant(tokens, at + 2, constants)
+        Token::Sign(b'(') => read_constant(tokens, at + 2, constants)
             .filter(|(_, next)| tokens.get(*next) == Some(&Token::Sign(b')'))),
-        Token::Text(_) => constant(tokens, at + 1, constants),
+        Token::Text(_) => read_constant(tokens, at + 1, constants),
         _ => return None,
     };
     Some(Require {
-        module: module.map(dotted),
+        module: module.map(to_module_name),
         line,
-        optional: guarded,
+        optional: is_guarded,
         conditional,
         deferred,
     })
 }
 
-/// The one of [`WATCHED`] that begins at `at`.
-fn mentioned(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
+/// The one of [`WATCHED_FUNCTIONS`] that begins at `at`.
+fn read_mention(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
     if matches!(
         tokens[..at].last(),
         Some(Token::Sign(b'.' | b':') | Token::Name("function"))
@@ -238,12 +283,13 @@ fn mentioned(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option
     };
     let full = member.map_or(name.to_owned(), |m| format!("{name}.{m}"));
     // A table field or a local variable of that name is not the global function.
-    let assigned = tokens.get(at + 1) == Some(&Token::Assign);
-    (!assigned && WATCHED.contains(&full.as_str())).then_some(Mention { name: full, line })
+    let is_assigned = tokens.get(at + 1) == Some(&Token::Assign);
+    (!is_assigned && WATCHED_FUNCTIONS.contains(&full.as_str()))
+        .then_some(Mention { name: full, line })
 }
 
 /// Where an expression that is `ngx.shared` ends, if one begins at `at`.
-fn shared_at(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize> {
+fn find_ngx_shared_end(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize> {
     if matches!(tokens[..at].last(), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
@@ -260,37 +306,41 @@ fn shared_at(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize>
 }
 
 /// The dictionary that is taken out of `ngx.shared`, which ends at `at`.
-fn dict(tokens: &[Token<'_>], at: usize, known: &BTreeMap<String, String>) -> Option<String> {
+fn read_dict_name(
+    tokens: &[Token<'_>],
+    at: usize,
+    constants: &BTreeMap<String, String>,
+) -> Option<String> {
     match (tokens.get(at)?, tokens.get(at + 1)?) {
         (Token::Sign(b'.'), Token::Name(name)) => Some((*name).to_owned()),
         (Token::Sign(b'['), _) => {
-            let (text, end) = constant(tokens, at + 1, known)?;
+            let (text, end) = read_constant(tokens, at + 1, constants)?;
             (tokens.get(end) == Some(&Token::Sign(b']'))).then_some(text)
         }
         _ => None,
     }
 }
 
-/// The name that `ngx.shared`, from `at` to `behind`, is assigned to as a whole.
-fn given<'a>(tokens: &[Token<'a>], at: usize, behind: usize) -> Option<&'a str> {
+/// The name that `ngx.shared`, from `at` to `end`, is assigned to as a whole.
+fn read_alias<'a>(tokens: &[Token<'a>], at: usize, end: usize) -> Option<&'a str> {
     let Token::Name(name) = tokens.get(at.checked_sub(2)?)? else {
         return None;
     };
-    let whole = !matches!(tokens.get(behind), Some(Token::Sign(b'.' | b'[' | b':')));
-    (whole && tokens.get(at - 1) == Some(&Token::Assign)).then_some(*name)
+    let is_whole_value = !matches!(tokens.get(end), Some(Token::Sign(b'.' | b'[' | b':')));
+    (is_whole_value && tokens.get(at - 1) == Some(&Token::Assign)).then_some(*name)
 }
 
 /// A constant string expression at `at`, and where it ends.
-fn constant(
+fn read_constant(
     tokens: &[Token<'_>],
     mut at: usize,
-    known: &BTreeMap<String, String>,
+    constants: &BTreeMap<String, String>,
 ) -> Option<(String, usize)> {
     let mut text = String::new();
     loop {
         match tokens.get(at)? {
             Token::Text(t) => text.push_str(t),
-            Token::Name(n) => text.push_str(known.get(*n)?),
+            Token::Name(n) => text.push_str(constants.get(*n)?),
             _ => return None,
         }
         at += 1;
@@ -305,7 +355,7 @@ fn constant(
 }
 
 /// Whether an expression can end before this token.
-fn ends(next: Option<&Token<'_>>) -> bool {
+fn can_end_expression(next: Option<&Token<'_>>) -> bool {
     match next {
         None => true,
         Some(Token::Name(n)) => !matches!(*n, "and" | "or"),
@@ -314,19 +364,19 @@ fn ends(next: Option<&Token<'_>>) -> bool {
     }
 }
 
-/// What the `=` at `at` assigns to.
-fn key(
+/// The key that the `=` at `at` assigns to, and whether it is a member (`X.KEY`, `X["KEY"]`).
+fn read_assignment_key(
     tokens: &[Token<'_>],
     at: usize,
-    known: &BTreeMap<String, String>,
+    constants: &BTreeMap<String, String>,
 ) -> Option<(String, bool)> {
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     match before(1)? {
         Token::Name(n) => Some(((*n).to_owned(), before(2) == Some(&Token::Sign(b'.')))),
         Token::Sign(b']') => {
-            const LONGEST: usize = 16;
-            let open = (2..LONGEST).find(|n| before(*n) == Some(&Token::Sign(b'[')))?;
-            let (text, end) = constant(tokens, at - open + 1, known)?;
+            const MAX_KEY_TOKENS: usize = 16;
+            let open = (2..MAX_KEY_TOKENS).find(|n| before(*n) == Some(&Token::Sign(b'[')))?;
+            let (text, end) = read_constant(tokens, at - open + 1, constants)?;
             let member = matches!(
                 before(open + 1),
                 Some(Token::Name(_) | Token::Sign(b']' | b')'))
@@ -342,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn a_version_is_read_only_if_it_is_a_constant_field() {
         for (source, version) in [
             (
                 "local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }",
@@ -395,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn requires_and_watched_functions() {
+    fn requires_and_watched_functions_are_found_with_their_lines() {
         let source = r#"
             local require = require
             local a = require "kong.plugins.x.a"
@@ -434,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn dictionaries_of_nginx() {
+    fn shared_dictionaries_with_constant_names_are_found() {
         let source = r#"
             local a = ngx.shared.one
             local b = ngx.shared["two"]:get("x")
@@ -474,7 +524,7 @@ mod tests {
         assert!(
             scan.assignments
                 .iter()
-                .filter_map(|a| a.value.as_ref())
+                .filter_map(|assignment| assignment.value.as_ref())
                 .all(|v| v.len() <= MAX_CONSTANT)
         );
     }

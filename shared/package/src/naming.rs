@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
 use super::Package;
-use super::error::{plugin_name, refused, shown};
+use super::error::{plugin_name, quote_name, refused};
 use super::lua::Scan;
 use super::path::file_name;
 use super::rockspec::Rockspec;
@@ -17,9 +17,10 @@ pub const MAX_VERSION: usize = 64;
 
 /// Whether this can be a release's version: 1 to 64 letters, digits, `.`, `_`, `+`, `-`. Kong is stricter about a
 /// handler's VERSION, and reports that itself.
-pub fn is_version(s: &str) -> bool {
-    (1..=MAX_VERSION).contains(&s.len())
-        && s.bytes()
+pub fn is_version(text: &str) -> bool {
+    (1..=MAX_VERSION).contains(&text.len())
+        && text
+            .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"._+-".contains(&b))
 }
 
@@ -38,11 +39,11 @@ pub(super) fn version_of_code(package: &Package) -> Option<String> {
 
 /// The version in `NAME-VERSION-REVISION`.
 pub(super) fn version_of_rock(stem: &str) -> Option<String> {
-    release(&stem[rock_name(stem)?.len() + 1..])
+    release_version(&stem[rock_name(stem)?.len() + 1..])
 }
 
 /// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the contents.
-pub(super) fn release(version: &str) -> Option<String> {
+pub(super) fn release_version(version: &str) -> Option<String> {
     let (version, _) = version.rsplit_once('-')?;
     (is_version(version) && !matches!(version, "scm" | "dev" | "cvs")).then(|| version.to_owned())
 }
@@ -51,12 +52,11 @@ pub(super) fn release(version: &str) -> Option<String> {
 fn rock_name(stem: &str) -> Option<&str> {
     let (rest, revision) = stem.rsplit_once('-')?;
     let (name, version) = rest.rsplit_once('-')?;
-    let digits = !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit());
-    (digits
-        && version
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'.'))
-    .then_some(name)
+    let is_revision = !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit());
+    let is_rock_version = version
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b == b'.');
+    (is_revision && is_rock_version).then_some(name)
 }
 
 /// An archive's file name without the extension; for `x-1.0-1.all.rock` that is `x-1.0-1`.
@@ -75,56 +75,65 @@ fn without_version(name: &str) -> &str {
     if let Some(rock) = rock_name(name) {
         return rock;
     }
-    let version = |tail: &str| {
-        let tail = tail.strip_prefix('v').unwrap_or(tail);
-        matches!(tail, "main" | "master")
-            || tail.starts_with(|c: char| c.is_ascii_digit()) && tail.contains('.')
-    };
     name.match_indices('-')
-        .find(|(at, _)| version(&name[at + 1..]))
+        .find(|(at, _)| looks_like_version(&name[at + 1..]))
         .map_or(name, |(at, _)| &name[..at])
 }
 
-/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `around` has the names of the files' directory, of the
+/// Whether the text is like `1.2`, `v1.2` or the name of a main branch.
+fn looks_like_version(text: &str) -> bool {
+    let text = text.strip_prefix('v').unwrap_or(text);
+    matches!(text, "main" | "master")
+        || (text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'))
+}
+
+/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `dir_names` has the names of the files' directory, of the
 /// directory around everything, and of the given file or directory; nearest first.
 ///
 /// Takes the first of these that gives a name: the name under which the code requires its own modules; a name like
 /// `kong-plugin-NAME`; the name in the schema (Kong accepts any name there); the directory.
-pub(super) fn guess(
-    around: &[&str],
+pub(super) fn guess_name(
+    dir_names: &[&str],
     rockspecs: &[&Rockspec],
     files: &[(String, Vec<u8>)],
 ) -> Result<PluginName, Fault> {
     let packages = rockspecs.iter().map(|r| r.package.as_str());
-    let named = around.iter().copied().chain(packages);
-    let explicit = named
-        .filter_map(|n| n.strip_prefix("kong-plugin-"))
+    let outer_names = dir_names.iter().copied().chain(packages);
+    let prefixed_names = outer_names
+        .filter_map(|name| name.strip_prefix("kong-plugin-"))
         .map(without_version);
-    let around = around.iter().copied().filter(|n| !is_plain_folder(n));
+    let dir_names = dir_names
+        .iter()
+        .copied()
+        .filter(|name| !is_generic_folder(name));
+
     let mut candidates: Vec<String> = Vec::new();
-    candidates.extend(required(files));
-    candidates.extend(explicit.map(str::to_owned));
+    candidates.extend(name_from_requires(files));
+    candidates.extend(prefixed_names.map(str::to_owned));
     candidates.extend(schema_name(files));
     // Mirrors call a copy OWNER+REPOSITORY.
-    candidates
-        .extend(around.map(|n| without_version(n.rsplit('+').next().unwrap_or(n)).to_owned()));
+    candidates.extend(
+        dir_names.map(|name| without_version(name.rsplit('+').next().unwrap_or(name)).to_owned()),
+    );
+
+    // Only invalid syntax moves on to the next candidate. A reserved or bundled name is an error.
     for candidate in &candidates {
         match plugin_name(candidate) {
             Err(e) if e.code == Code::NAME_INVALID => {}
             parsed => return parsed,
         }
     }
-    let seen = candidates.first().map_or(String::new(), |c| {
-        format!("; {} is not a valid name", shown(c))
+    let detail = candidates.first().map_or(String::new(), |c| {
+        format!("; {} is not a valid name", quote_name(c))
     });
     Err(refused(
         Code::NAME_UNKNOWN,
-        format!("cannot find the plugin's name{seen}"),
+        format!("cannot find the plugin's name{detail}"),
     ))
 }
 
 /// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
-pub(super) fn is_plain_folder(path: &str) -> bool {
+pub(super) fn is_generic_folder(path: &str) -> bool {
     matches!(
         file_name(path),
         "src" | "lua" | "lib" | "plugin" | "plugins" | "kong"
@@ -133,7 +142,7 @@ pub(super) fn is_plain_folder(path: &str) -> bool {
 
 /// A name that distinguishes the plugin in a directory from others of the same tree; empty if there is none.
 pub(super) fn folder_name(mut path: &str) -> &str {
-    while is_plain_folder(path) {
+    while is_generic_folder(path) {
         path = path.rsplit_once('/').map_or("", |(above, _)| above);
     }
     let name = without_version(file_name(path));
@@ -149,7 +158,7 @@ fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {
 
 /// The name under which the files require each other: NAME, if they require `kong.plugins.NAME.x`, `x` is one of them,
 /// and there is only one such NAME.
-fn required(files: &[(String, Vec<u8>)]) -> Option<String> {
+fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {
         for module in Scan::of(bytes).modules() {
@@ -160,9 +169,9 @@ fn required(files: &[(String, Vec<u8>)]) -> Option<String> {
                 continue;
             };
             let path = module.replace('.', "/");
-            let own = [format!("{path}.lua"), format!("{path}/init.lua")];
+            let possible_files = [format!("{path}.lua"), format!("{path}/init.lua")];
             // A copy of one of Kong's plugins still requires the original's modules.
-            if !is_bundled(name) && own.iter().any(|p| content(files, p).is_some()) {
+            if !is_bundled(name) && possible_files.iter().any(|p| content(files, p).is_some()) {
                 names.insert(name.to_owned());
             }
         }
@@ -180,11 +189,11 @@ pub(super) fn schema_name(files: &[(String, Vec<u8>)]) -> Option<String> {
         .iter()
         .find_map(|p| content(files, p))?;
     let scan = Scan::of(source);
-    let outer = scan
+    let name_fields = scan
         .assignments
         .iter()
         .filter(|a| a.key == "name" && a.depth == 1 && scan.has(a.table, "fields"));
-    outer.filter_map(|a| a.value.clone()).next()
+    name_fields.filter_map(|a| a.value.clone()).next()
 }
 
 #[cfg(test)]
@@ -192,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_rocks() {
+    fn the_version_is_read_from_a_rocks_file_name() {
         for (stem, version) in [
             ("kong-plugin-foo-1.2.0-1", Some("1.2.0")),
             ("foo-0.1beta-12", Some("0.1beta")),
@@ -205,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn names_without_versions() {
+    fn a_version_or_branch_is_stripped_from_a_name() {
         for (name, bare) in [
             ("foo-1.2.0-1", "foo"),
             ("foo-bar-v1.2", "foo-bar"),
@@ -220,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn stems() {
+    fn archive_extensions_are_stripped() {
         for (file, bare) in [
             ("x-1.0-1.all.rock", "x-1.0-1"),
             ("x-1.0-1.linux-x86_64.rock", "x-1.0-1"),
@@ -232,18 +241,18 @@ mod tests {
         }
     }
 
-    fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
+    fn name(dir_names: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
         let files: Vec<_> = files
             .iter()
-            .map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec()))
+            .map(|(p, text)| ((*p).to_owned(), text.as_bytes().to_vec()))
             .collect();
-        guess(around, &[], &files)
-            .map(|n| n.to_string())
+        guess_name(dir_names, &[], &files)
+            .map(|name| name.to_string())
             .map_err(|e| e.code)
     }
 
     #[test]
-    fn the_surest_clue_wins() {
+    fn requires_take_precedence_over_schema_and_directory_names() {
         let schema = (
             "schema.lua",
             "local t = { name = 'no' } return { name = 'from-schema', fields = {} }",

@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::limits::MAX_PATH;
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
@@ -17,7 +17,7 @@ const IGNORED_DIRS: &[&str] = &[
     "node_modules",
 ];
 /// Directories that hold copies and examples of plugins.
-const EXAMPLES: &[&str] = &[
+const EXAMPLE_DIRS: &[&str] = &[
     "archive",
     "backup",
     "build",
@@ -48,13 +48,13 @@ pub(super) fn file_name(path: &str) -> &str {
 }
 
 /// Whether the file is a plugin's declaration, in any directory.
-pub(super) fn declaration(path: &str) -> bool {
+pub(super) fn is_declaration(path: &str) -> bool {
     file_name(path) == super::DECLARATION
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
-pub(super) fn clean(raw: &[u8]) -> Result<String, Fault> {
-    let name = || shown(&String::from_utf8_lossy(raw));
+pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
+    let name = || quote_name(&String::from_utf8_lossy(raw));
     if raw.len() > MAX_PATH {
         return Err(refused(
             Code::PATH_TOO_LONG,
@@ -128,20 +128,21 @@ pub(super) fn leads_out(link: &str, target: &[u8]) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PluginPath<'a> {
     /// The path before `kong/plugins`, without the slash.
-    pub above: &'a str,
+    pub base_dir: &'a str,
     pub name: &'a str,
     /// Below `kong/plugins/NAME`; empty for that directory itself.
     pub rest: &'a str,
 }
 
-pub(super) fn canonical(path: &str) -> Option<PluginPath<'_>> {
+/// Splits a path around its `kong/plugins/NAME`; `None` if it has none near its beginning.
+pub(super) fn split_plugin_path(path: &str) -> Option<PluginPath<'_>> {
     const ROOT: &str = "kong/plugins/";
     let mut start = 0;
     for _ in 0..=MAX_ABOVE {
         if let Some(inside) = path[start..].strip_prefix(ROOT) {
             let (name, rest) = inside.split_once('/').unwrap_or((inside, ""));
             return Some(PluginPath {
-                above: path[..start].trim_end_matches('/'),
+                base_dir: path[..start].trim_end_matches('/'),
                 name,
                 rest,
             });
@@ -151,9 +152,9 @@ pub(super) fn canonical(path: &str) -> Option<PluginPath<'_>> {
     None
 }
 
-/// Like [`canonical`], for a path that starts at a Lua root.
-pub(super) fn in_root(path: &str) -> Option<PluginPath<'_>> {
-    canonical(path).filter(|c| c.above.is_empty())
+/// Like [`split_plugin_path`], for a path that starts at a Lua root.
+pub(super) fn split_at_lua_root(path: &str) -> Option<PluginPath<'_>> {
+    split_plugin_path(path).filter(|place| place.base_dir.is_empty())
 }
 
 pub(super) fn parts(path: &str) -> impl Iterator<Item = &str> {
@@ -161,13 +162,13 @@ pub(super) fn parts(path: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether it is a dotfile or in a dot directory.
-pub(super) fn hidden(path: &str) -> bool {
+pub(super) fn is_hidden(path: &str) -> bool {
     parts(path).any(|p| p.starts_with('.'))
 }
 
 /// Whether it is in a directory that never holds the plugin itself. Names at or below `kong/plugins/NAME` do not count.
 pub(super) fn is_in_ignored_dir(path: &str) -> bool {
-    let outer = canonical(path).map_or(path, |c| c.above);
+    let outer = split_plugin_path(path).map_or(path, |place| place.base_dir);
     parts(outer).any(|p| IGNORED_DIRS.contains(&p))
 }
 
@@ -180,21 +181,24 @@ pub(super) fn is_ignored_module(module: &str) -> bool {
 
 /// Whether it is in a directory for examples, copies or the like, which are not meant to be installed.
 pub(super) fn is_example(path: &str) -> bool {
-    parts(path).any(|p| EXAMPLES.contains(&p))
+    parts(path).any(|p| EXAMPLE_DIRS.contains(&p))
 }
 
 /// Whether its name is that of a shared library.
-pub(super) fn native(path: &str) -> bool {
+pub(super) fn is_native_library(path: &str) -> bool {
     let name = file_name(path).to_ascii_lowercase();
-    [".so", ".dll", ".dylib"].iter().any(|e| name.ends_with(e)) || name.contains(".so.")
+    [".so", ".dll", ".dylib"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix))
+        || name.contains(".so.")
 }
 
 /// Whether its name is that of an archive.
-pub(super) fn archive(path: &str) -> bool {
+pub(super) fn is_archive(path: &str) -> bool {
     let name = path.to_ascii_lowercase();
     [".tar.gz", ".tgz", ".zip", ".rock", ".tar"]
         .iter()
-        .any(|e| name.ends_with(e))
+        .any(|suffix| name.ends_with(suffix))
 }
 
 #[cfg(test)]
@@ -202,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_paths() {
+    fn dots_and_extra_slashes_are_removed() {
         for (raw, plain) in [
             ("./a//b/", "a/b"),
             ("./", ""),
@@ -210,12 +214,12 @@ mod tests {
             ("a/./b c.lua", "a/b c.lua"),
             ("...", "..."),
         ] {
-            assert_eq!(clean(raw.as_bytes()).unwrap(), plain, "{raw}");
+            assert_eq!(normalize(raw.as_bytes()).unwrap(), plain, "{raw}");
         }
     }
 
     #[test]
-    fn refused_paths() {
+    fn unsafe_paths_are_rejected() {
         let long = "a".repeat(300);
         for (raw, code) in [
             (&b"../../x.lua"[..], "PATH_ESCAPE"),
@@ -227,12 +231,12 @@ mod tests {
             (b"\xff.lua", "NAME_NOT_UTF8"),
             (long.as_bytes(), "PATH_TOO_LONG"),
         ] {
-            assert_eq!(clean(raw).unwrap_err().code, Code::parse(code));
+            assert_eq!(normalize(raw).unwrap_err().code, Code::parse(code));
         }
     }
 
     #[test]
-    fn links_that_lead_out() {
+    fn a_link_leads_out_if_it_is_absolute_or_climbs_above_the_root() {
         for target in ["/etc/passwd", "../../x", "..\\x", "b/../../../x"] {
             assert!(leads_out("a/link", target.as_bytes()), "{target}");
         }
@@ -243,7 +247,7 @@ mod tests {
 
     #[test]
     fn plugin_directories_are_recognized() {
-        let at = |p| canonical(p).map(|c| (c.above, c.name, c.rest));
+        let at = |p| split_plugin_path(p).map(|c| (c.base_dir, c.name, c.rest));
         assert_eq!(
             at("kong/plugins/x/handler.lua"),
             Some(("", "x", "handler.lua"))

@@ -10,8 +10,8 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
-use super::layout::{Listing, MARKS, Search, marked_plugin, too_large};
+use super::error::{quote_name, refused};
+use super::layout::{ENTRY_POINTS, Listing, Search, SourceKind, plugin_of_entry_point, too_large};
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use super::tree::{Body, Node, Tree};
@@ -37,9 +37,9 @@ impl RockContents {
     pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
-            _ if tree.is_built_rock() => built(&tree)?,
-            Some(file) => listed(&tree, &file.read?)?,
-            None => marks(&tree),
+            _ if tree.is_built_rock() => list_built_rock(&tree)?,
+            Some(file) => list_from_rockspec(&tree, &file.parsed?)?,
+            None => list_entry_points(&tree),
         };
 
         let mut modules = Vec::new();
@@ -48,7 +48,7 @@ impl RockContents {
             match tree.nodes.get(&path) {
                 _ if !module.ends_with(".lua") => left_out.push(module),
                 Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
-                Some(Node::File(Body::Dropped(size))) => return Err(too_large(&path, *size)),
+                Some(Node::File(Body::OverLimit(size))) => return Err(too_large(&path, *size)),
                 _ => left_out.push(module),
             }
         }
@@ -60,7 +60,7 @@ impl RockContents {
         let mut names: Vec<&str> = self
             .modules
             .iter()
-            .filter_map(|(module, _)| marked_plugin(module))
+            .filter_map(|(module, _)| plugin_of_entry_point(module))
             .collect();
         names.sort_unstable();
         names.dedup();
@@ -68,8 +68,8 @@ impl RockContents {
     }
 
     /// The modules, unless they contain a plugin.
-    pub(super) fn library(self) -> Result<Vec<(String, Vec<u8>)>, Fault> {
-        let Some(plugin) = self.plugins().first().map(|name| shown(name)) else {
+    pub(super) fn into_library_modules(self) -> Result<Vec<(String, Vec<u8>)>, Fault> {
+        let Some(plugin) = self.plugins().first().map(|name| quote_name(name)) else {
             return Ok(self.modules);
         };
         Err(Fault::new(
@@ -85,7 +85,7 @@ impl RockContents {
 /// # Errors
 /// Those of reading an archive or a directory.
 pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
-    let tree = read(source)?.0;
+    let tree = read_tree(source)?.0;
     let found = nearest_rockspec(&tree);
     Ok(found.map(|(path, text)| (path::file_name(path).to_owned(), text.to_vec())))
 }
@@ -95,7 +95,7 @@ pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
 /// # Errors
 /// Those of reading an archive.
 pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
-    read(rock).map(|(tree, _)| tree.is_built_rock())
+    read_tree(rock).map(|(tree, _)| tree.is_built_rock())
 }
 
 /// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
@@ -103,72 +103,85 @@ pub(super) fn open(
     source: &Path,
     lua: &dyn Evaluator,
 ) -> Result<(Tree, Option<RockspecFile>), Fault> {
-    let (mut tree, mut unpacked) = read(source)?;
-    let found = nearest_rockspec(&tree).filter(|_| !tree.is_built_rock());
-    let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
+    let (mut tree, mut unpack_budget) = read_tree(source)?;
+    if tree.is_built_rock() {
+        return Ok((tree, None));
+    }
+    let Some(mut rockspec) =
+        nearest_rockspec(&tree).map(|(path, text)| RockspecFile::read(path, text, lua))
+    else {
         return Ok((tree, None));
     };
 
-    let mut top = tree
-        .nodes
-        .keys()
-        .filter(|p| !p.contains('/') && !p.ends_with(".rockspec"));
-    let (Some(sources), None, "") = (top.next().cloned(), top.next(), rockspec.dir.as_str()) else {
-        return Ok((tree, Some(rockspec)));
+    // A source rock has its rockspec at the top, and exactly one other entry there.
+    let sources = match top_level_entries(&tree)[..] {
+        [sources] if rockspec.dir.is_empty() => sources.clone(),
+        _ => return Ok((tree, Some(rockspec))),
     };
+
     if [".bz2", ".xz", ".zst"]
         .iter()
         .any(|ending| sources.ends_with(ending))
     {
         return Err(Fault::new(
             Code::NOT_AN_ARCHIVE,
-            format!("kctl cannot unpack its sources {}", shown(&sources)),
+            format!("kctl cannot unpack its sources {}", quote_name(&sources)),
         )
         .hint("build it with `luarocks build --pack-binary-rock`, and name that file"));
     }
-    if path::archive(&sources) {
+    if path::is_archive(&sources) {
         match tree.nodes.remove(&sources) {
             Some(Node::File(Body::Kept(bytes))) => {
                 tree = Tree::new();
-                archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+                archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
             }
-            Some(Node::File(Body::Dropped(size))) => return Err(too_large(&sources, size)),
+            Some(Node::File(Body::OverLimit(size))) => return Err(too_large(&sources, size)),
             _ => {}
         }
     }
 
-    if let Ok(spec) = &mut rockspec.read {
+    if let Ok(spec) = &mut rockspec.parsed {
         spec.dir = sources_root(&tree, spec);
         rockspec.dir.clone_from(&spec.dir);
-        if spec.detects {
-            spec.modules = detected(&tree, &spec.dir);
-            spec.detects = false;
+        if spec.autodetects_modules {
+            spec.modules = detect_modules(&tree, &spec.dir);
+            spec.autodetects_modules = false;
         }
     }
     Ok((tree, Some(rockspec)))
 }
 
+/// The files and directories at the top, without rockspecs.
+fn top_level_entries(tree: &Tree) -> Vec<&String> {
+    tree.nodes
+        .keys()
+        .filter(|path| !path.contains('/') && !path.ends_with(".rockspec"))
+        .collect()
+}
+
 /// The tree, and the bytes that an archive in it may still unpack to.
-fn read(source: &Path) -> Result<(Tree, u64), Fault> {
-    let unreadable = |e: std::io::Error| archive::unreadable(&e, &source.to_string_lossy());
+fn read_tree(source: &Path) -> Result<(Tree, u64), Fault> {
+    let read_error = |e: std::io::Error| archive::read_error(&e, &source.to_string_lossy());
     let mut tree = Tree::new();
-    let mut unpacked = MAX_UNPACKED;
-    if fs::metadata(source).map_err(unreadable)?.is_dir() {
+    let mut unpack_budget = MAX_UNPACKED;
+    if fs::metadata(source).map_err(read_error)?.is_dir() {
         directory::read(source, &mut tree)?;
     } else {
         archive::read(
-            File::open(source).map_err(unreadable)?,
+            File::open(source).map_err(read_error)?,
             &mut tree,
-            &mut unpacked,
+            &mut unpack_budget,
         )?;
     }
-    Ok((tree, unpacked))
+    Ok((tree, unpack_budget))
 }
 
 fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
-    let search = Search::new(tree, true);
+    let search = Search::new(tree, SourceKind::Archive);
     let rockspecs = tree.nodes.iter().filter_map(|(path, node)| match node {
-        Node::File(Body::Kept(text)) if path.ends_with(".rockspec") && search.usable(path) => {
+        Node::File(Body::Kept(text))
+            if path.ends_with(".rockspec") && search.is_searchable(path) =>
+        {
             Some((path.as_str(), text.as_slice()))
         }
         _ => None,
@@ -183,110 +196,139 @@ fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
 
 /// The directory that the rockspec names, else the only one at the top.
 fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
-    let named = spec.source_dir.as_ref().and_then(|dir| spec.place("", dir));
-    let mut top = tree
-        .nodes
-        .keys()
-        .filter(|p| !p.contains('/') && !p.ends_with(".rockspec") && !path::hidden(p));
-    let only = top.next().filter(|_| top.next().is_none()).cloned();
     let is_directory = |dir: &String| matches!(tree.nodes.get(dir), Some(Node::Directory));
-    named
-        .filter(is_directory)
-        .or(only.filter(is_directory))
-        .unwrap_or_default()
+    if let Some(dir) = spec
+        .source_dir
+        .as_ref()
+        .and_then(|dir| spec.resolve_path("", dir))
+        && is_directory(&dir)
+    {
+        return dir;
+    }
+
+    let mut entries = top_level_entries(tree);
+    entries.retain(|entry| !path::is_hidden(entry));
+    match entries[..] {
+        [only] if is_directory(only) => only.clone(),
+        _ => String::new(),
+    }
 }
 
 /// (module, file below `root`) for a rockspec that lists no modules.
-fn detected(tree: &Tree, root: &str) -> Vec<(String, String)> {
+fn detect_modules(tree: &Tree, root: &str) -> Vec<(String, String)> {
     let root = if root.is_empty() {
         String::new()
     } else {
         format!("{root}/")
     };
-    let start = MODULE_DIRS
+    let module_dir = MODULE_DIRS
         .iter()
         .find(|dir| tree.nodes.contains_key(&format!("{root}{dir}")));
-    let start = start.map_or_else(String::new, |dir| format!("{dir}/"));
+    let module_dir = module_dir.map_or_else(String::new, |dir| format!("{dir}/"));
 
-    let module = |path: &String| {
-        let file = path.strip_prefix(&root)?;
-        let module = file.strip_prefix(&start)?.strip_suffix(".lua")?;
-        let is_module =
-            !path::hidden(file) && !path::is_ignored_module(module) && !module.contains('.');
-        is_module.then(|| (module.replace('/', "."), file.to_owned()))
-    };
-    tree.nodes.keys().filter_map(module).collect()
+    let mut modules = Vec::new();
+    for file in tree
+        .nodes
+        .keys()
+        .filter_map(|path| path.strip_prefix(&root))
+    {
+        let Some(module) = file
+            .strip_prefix(&module_dir)
+            .and_then(|rest| rest.strip_suffix(".lua"))
+        else {
+            continue;
+        };
+        // Lua would read a dot in the name as a directory separator.
+        if !path::is_hidden(file) && !path::is_ignored_module(module) && !module.contains('.') {
+            modules.push((module.replace('/', "."), file.to_owned()));
+        }
+    }
+    modules
 }
 
-fn marks(tree: &Tree) -> Listing {
-    let mark = |file: &String| {
-        let place = path::canonical(file)
-            .filter(|c| MARKS.contains(&c.rest) && !path::is_in_ignored_dir(file))?;
-        Some((
-            format!("kong/plugins/{}/{}", place.name, place.rest),
-            file.clone(),
-        ))
-    };
-    tree.nodes.keys().filter_map(mark).collect()
+/// The handlers and schemas of all plugins.
+fn list_entry_points(tree: &Tree) -> Listing {
+    let mut listing = Listing::new();
+    for file in tree.nodes.keys() {
+        if let Some(place) = path::split_plugin_path(file)
+            && ENTRY_POINTS.contains(&place.rest)
+            && !path::is_in_ignored_dir(file)
+        {
+            listing.push((
+                format!("kong/plugins/{}/{}", place.name, place.rest),
+                file.clone(),
+            ));
+        }
+    }
+    listing
 }
 
-fn built(tree: &Tree) -> Result<Listing, Fault> {
+fn list_built_rock(tree: &Tree) -> Result<Listing, Fault> {
     if let Some(native) = tree
         .nodes
         .keys()
-        .find(|p| p.starts_with("lib/") && path::native(p))
+        .find(|p| p.starts_with("lib/") && path::is_native_library(p))
     {
-        let message = format!("{} is a native library", shown(native));
+        let message = format!("{} is a native library", quote_name(native));
         return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
-    let lua = tree
-        .nodes
+    Ok(list_files_below(tree, "lua/"))
+}
+
+fn list_files_below(tree: &Tree, prefix: &str) -> Listing {
+    tree.nodes
         .iter()
-        .filter(|(_, node)| matches!(node, Node::File(_)));
-    Ok(lua
-        .filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone())))
-        .collect())
+        .filter(|(_, node)| matches!(node, Node::File(_)))
+        .filter_map(|(path, _)| Some((path.strip_prefix(prefix)?.to_owned(), path.clone())))
+        .collect()
 }
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.
-fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
+fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     if let Some(refusal) = &spec.refusal {
         return Err(refusal
             .clone()
             .hint("build it with luarocks, `luarocks pack` it, and give that rock"));
     }
     if let Some(module) = &spec.native {
-        let message = format!("its module {} is built from C", shown(module));
+        let message = format!("its module {} is built from C", quote_name(module));
         return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
 
-    let bases = Search::new(tree, true).bases(tree, spec);
-    let place = |(module, file): (String, &str)| {
-        let places = bases.iter().filter_map(|base| spec.place(base, file));
-        let there = places
-            .into_iter()
-            .find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
-        there.map(|path| (module, path)).ok_or_else(|| {
-            let message = format!("the rockspec lists {}, which does not exist", shown(file));
-            refused(Code::ROCKSPEC_MODULE_MISSING, message)
-        })
-    };
-    let named = spec.unnamed.iter().filter(|file| !file.ends_with('/'));
-    let named = named.map(|file| (path::file_name(file).to_owned(), file.as_str()));
-    let mut listing: Listing = spec.placed().map(place).collect::<Result<_, _>>()?;
-    listing.extend(named.filter_map(|file| place(file).ok()));
-
-    if let Some(copied) = spec
-        .place(&spec.dir, "lua")
-        .filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
-    {
-        let files = tree
-            .nodes
+    let bases = Search::new(tree, SourceKind::Archive).base_dirs(tree, spec);
+    let find_in_tree = |file: &str| {
+        bases
             .iter()
-            .filter(|(_, node)| matches!(node, Node::File(_)));
-        listing.extend(files.filter_map(|(p, _)| {
-            Some((p.strip_prefix(&format!("{copied}/"))?.to_owned(), p.clone()))
-        }));
+            .filter_map(|base| spec.resolve_path(base, file))
+            .find(|path| matches!(tree.nodes.get(path), Some(Node::File(_))))
+    };
+
+    let mut listing = Listing::new();
+    for (module, file) in spec.placed() {
+        let Some(path) = find_in_tree(file) else {
+            let message = format!(
+                "the rockspec lists {}, which does not exist",
+                quote_name(file)
+            );
+            return Err(refused(Code::ROCKSPEC_MODULE_MISSING, message));
+        };
+        listing.push((module, path));
+    }
+
+    // A file without a module name keeps its file name, and may be missing.
+    for file in spec
+        .unnamed_files
+        .iter()
+        .filter(|file| !file.ends_with('/'))
+    {
+        if let Some(path) = find_in_tree(file) {
+            listing.push((path::file_name(file).to_owned(), path));
+        }
+    }
+
+    let copies_lua_dir = spec.unnamed_files.iter().any(|file| file == "lua/");
+    if copies_lua_dir && let Some(dir) = spec.resolve_path(&spec.dir, "lua") {
+        listing.extend(list_files_below(tree, &format!("{dir}/")));
     }
     Ok(listing)
 }

@@ -31,7 +31,7 @@ pub fn stem(package: &Package) -> String {
 }
 
 /// A Lua string literal.
-fn quoted(text: &str) -> String {
+fn lua_string(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {
@@ -45,47 +45,9 @@ fn quoted(text: &str) -> String {
 }
 
 /// The rockspec of a release, its modules as they lie below `kong/plugins/NAME`.
+// RENAME: write_rockspec
 pub fn rockspec(package: &Package) -> String {
-    // A file such as `a.test.lua` has no module name: `a.test` is `a/test.lua`.
-    let lua = package
-        .files
-        .iter()
-        .filter_map(|f| f.entry.path.strip_suffix(".lua"));
-    let lua = lua.filter(|path| !path.contains('.'));
-    let extras = package
-        .extras
-        .iter()
-        .filter_map(|f| f.entry.path.strip_suffix(".lua"));
-    let module = |directory: &str, path: &str| {
-        let name =
-            format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
-        format!(
-            "    [{}] = {},\n",
-            quoted(&name),
-            quoted(&format!("{directory}{path}.lua"))
-        )
-    };
-    let own = format!("kong/plugins/{}/", package.plugin);
-    let modules = lua
-        .map(|path| module(&own, path))
-        .chain(extras.map(|path| module("", path)));
-
-    // Other files are placed by their directory; their keys only have to be unique.
-    let others = package
-        .files
-        .iter()
-        .map(|f| f.entry.path.as_str())
-        .filter(|path| !path.ends_with(".lua"));
-    let other = |(number, path): (usize, &str)| {
-        let folder = path.strip_suffix(file_name(path)).unwrap_or_default();
-        let key = format!("{own}{folder}file{number}").replace('/', ".");
-        format!(
-            "      [{}] = {},\n",
-            quoted(&key),
-            quoted(&format!("{own}{path}"))
-        )
-    };
-    let others: String = others.enumerate().map(other).collect();
+    let others = install_lines(package);
     let install = if others.is_empty() {
         String::new()
     } else {
@@ -94,11 +56,59 @@ pub fn rockspec(package: &Package) -> String {
 
     format!(
         "package = {}\nversion = {}\nsource = {{\n  url = {},\n}}\nbuild = {{\n  type = \"builtin\",\n  modules = {{\n{}  }},\n{install}}}\n",
-        quoted(&name(&package.plugin)),
-        quoted(&version(&package.version)),
-        quoted(&format!("file://{}.tar.gz", stem(package))),
-        modules.collect::<String>()
+        lua_string(&name(&package.plugin)),
+        lua_string(&version(&package.version)),
+        lua_string(&format!("file://{}.tar.gz", stem(package))),
+        module_lines(package)
     )
+}
+
+/// The entries of `build.modules`.
+fn module_lines(package: &Package) -> String {
+    let plugin_dir = format!("kong/plugins/{}/", package.plugin);
+    let mut lines = String::new();
+    for file in &package.files {
+        // A file such as `a.test.lua` has no module name: `a.test` is `a/test.lua`.
+        if let Some(path) = file.entry.path.strip_suffix(".lua")
+            && !path.contains('.')
+        {
+            lines += &module_line(&plugin_dir, path);
+        }
+    }
+    for file in &package.extras {
+        if let Some(path) = file.entry.path.strip_suffix(".lua") {
+            lines += &module_line("", path);
+        }
+    }
+    lines
+}
+
+/// `path` has no `.lua`.
+fn module_line(directory: &str, path: &str) -> String {
+    let name =
+        format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
+    let file = format!("{directory}{path}.lua");
+    format!("    [{}] = {},\n", lua_string(&name), lua_string(&file))
+}
+
+/// The entries of `build.install.lua`, for the files that are not Lua.
+fn install_lines(package: &Package) -> String {
+    let plugin_dir = format!("kong/plugins/{}/", package.plugin);
+    let paths = package
+        .files
+        .iter()
+        .map(|file| file.entry.path.as_str())
+        .filter(|path| !path.ends_with(".lua"));
+
+    let mut lines = String::new();
+    for (number, path) in paths.enumerate() {
+        // LuaRocks takes only the directory from the key, so its last part just has to be unique.
+        let folder = path.strip_suffix(file_name(path)).unwrap_or_default();
+        let key = format!("{plugin_dir}{folder}file{number}").replace('/', ".");
+        let file = format!("{plugin_dir}{path}");
+        lines += &format!("      [{}] = {},\n", lua_string(&key), lua_string(&file));
+    }
+    lines
 }
 
 /// A tree of files as LuaRocks lists them with their MD5.
@@ -116,19 +126,19 @@ impl<'a> Manifest<'a> {
         }
     }
 
-    fn lua(&self, depth: usize) -> String {
+    fn to_lua(&self, depth: usize) -> String {
         let indent = "  ".repeat(depth);
-        let folders = self.folders.iter().map(|(name, m)| {
+        let folders = self.folders.iter().map(|(name, folder)| {
             format!(
                 "{indent}[{}] = {{\n{}{indent}}},\n",
-                quoted(name),
-                m.lua(depth + 1)
+                lua_string(name),
+                folder.to_lua(depth + 1)
             )
         });
         let files = self
             .files
             .iter()
-            .map(|(name, sum)| format!("{indent}[{}] = {},\n", quoted(name), quoted(sum)));
+            .map(|(name, sum)| format!("{indent}[{}] = {},\n", lua_string(name), lua_string(sum)));
         folders.chain(files).collect()
     }
 }
@@ -137,27 +147,29 @@ impl<'a> Manifest<'a> {
 ///
 /// # Errors
 /// None in practice: it writes to memory.
+// RENAME: write_rock
 pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
     let spec = rockspec(package);
     let spec_name = format!("{}.rockspec", stem(package));
-    let placed: Vec<(String, &[u8])> = package
+    let modules: Vec<(String, &[u8])> = package
         .placed()
         .map(|(path, bytes)| (format!("lua/{path}"), bytes))
         .collect();
     let mut manifest = Manifest::default();
-    placed
-        .iter()
-        .for_each(|(path, bytes)| manifest.add(path, bytes));
+    for (path, bytes) in &modules {
+        manifest.add(path, bytes);
+    }
     manifest.add(&spec_name, spec.as_bytes());
-    let listed = format!("rock_manifest = {{\n{}}}\n", manifest.lua(1));
+    let manifest_text = format!("rock_manifest = {{\n{}}}\n", manifest.to_lua(1));
 
-    let own = [
+    let metadata_files = [
         (spec_name.clone(), spec.as_bytes()),
-        ("rock_manifest".to_owned(), listed.as_bytes()),
+        ("rock_manifest".to_owned(), manifest_text.as_bytes()),
     ];
     zip(
-        own.iter()
-            .chain(&placed)
+        metadata_files
+            .iter()
+            .chain(&modules)
             .map(|(path, bytes)| (path.as_str(), *bytes)),
         SimpleFileOptions::default(),
     )
@@ -168,6 +180,7 @@ pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// A path that occurs twice.
+// RENAME: write_source_rock
 pub fn source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
     let stored = SimpleFileOptions::default().compression_method(::zip::CompressionMethod::Stored);
     zip(
@@ -201,6 +214,7 @@ pub fn md5(bytes: &[u8]) -> String {
 ///
 /// # Errors
 /// A path longer than tar's 100 bytes would need an extension that old tools lack.
+// RENAME: write_archive
 pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
     let root = stem(package);
     let gz = ::flate2::GzBuilder::new()

@@ -15,7 +15,7 @@ mod value;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::{naming, path};
 pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
@@ -56,9 +56,9 @@ pub(super) struct Rockspec {
     pub modules: Vec<(String, String)>,
     /// Other files that LuaRocks puts on the Lua path: those of `install.lua` without a module name, or not in Lua. `lua/` stands
     /// for that directory.
-    pub unnamed: Vec<String>,
+    pub unnamed_files: Vec<String>,
     /// It lists no modules, so LuaRocks finds them by itself.
-    pub detects: bool,
+    pub autodetects_modules: bool,
     /// A module that is built from C.
     pub native: Option<String>,
     /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
@@ -68,6 +68,7 @@ pub(super) struct Rockspec {
     /// Why kctl cannot follow it: it needs commands to be run.
     pub refusal: Option<Fault>,
     /// Harmless mistakes: (rule, sentence).
+    // RENAME: warnings
     pub oddities: Vec<(Code, String)>,
 }
 
@@ -76,34 +77,40 @@ pub(super) struct Rockspec {
 pub(super) struct RockspecFile {
     pub dir: String,
     pub stem: String,
-    pub read: Result<Rockspec, Fault>,
+    pub parsed: Result<Rockspec, Fault>,
 }
 
 impl RockspecFile {
     pub fn read(file: &str, source: &[u8], lua: &dyn Evaluator) -> Self {
         let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
         let stem = name.strip_suffix(".rockspec").unwrap_or(name).to_owned();
-        let read = lua
+        let parsed = lua
             .evaluate(name, source)
             .and_then(|globals| Rockspec::of(dir, &stem, &globals));
         Self {
             dir: dir.to_owned(),
             stem,
-            read,
+            parsed,
         }
     }
 
-    /// Like [`Rockspec::release`]; for a rockspec that could not be read, the version in its file name.
-    pub fn release(&self) -> Option<String> {
-        self.read
-            .as_ref()
-            .map_or_else(|_| naming::version_of_rock(&self.stem), Rockspec::release)
+    /// `None` if it could not be read.
+    pub fn spec(&self) -> Option<&Rockspec> {
+        self.parsed.as_ref().ok()
+    }
+
+    /// Like [`Rockspec::release_version`]; for a rockspec that could not be read, the version in its file name.
+    pub fn release_version(&self) -> Option<String> {
+        self.parsed.as_ref().map_or_else(
+            |_| naming::version_of_rock(&self.stem),
+            Rockspec::release_version,
+        )
     }
 }
 
 impl Rockspec {
     fn of(dir: &str, stem: &str, globals: &RockspecGlobals) -> Result<Self, Fault> {
-        check::fields(stem, globals)?;
+        check::check_fields(stem, globals)?;
         let text = |key: &str| {
             globals
                 .get(key)
@@ -123,13 +130,13 @@ impl Rockspec {
                 .map(str::to_owned),
             ..Self::default()
         };
-        spec.name_fits()?;
+        spec.check_file_name()?;
         modules::read(&mut spec, globals);
         Ok(spec)
     }
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
-    fn name_fits(&mut self) -> Result<(), Fault> {
+    fn check_file_name(&mut self) -> Result<(), Fault> {
         let package = self.package.to_lowercase();
         let version = &self.version;
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
@@ -137,18 +144,14 @@ impl Rockspec {
         }
         let message = format!(
             "{} contains {package} {version}, so LuaRocks expects the name {package}-{version}.rockspec",
-            shown(&format!("{}.rockspec", self.stem))
+            quote_name(&format!("{}.rockspec", self.stem))
         );
+
+        // If only the version or a `kong-` prefix differs, it is still this package's rockspec.
         let stem = self.stem.to_lowercase();
-        let bare = |name: &str| {
-            let short = name
-                .strip_prefix("kong-plugin-")
-                .or_else(|| name.strip_prefix("kong-"));
-            short.unwrap_or(name).to_owned()
-        };
-        let said = bare(&package);
-        let called = bare(&stem);
-        if called == said || called.starts_with(&format!("{said}-")) {
+        let short_stem = strip_kong_prefix(&stem);
+        let short_package = strip_kong_prefix(&package);
+        if short_stem == short_package || short_stem.starts_with(&format!("{short_package}-")) {
             self.oddities
                 .push((Code::ROCKSPEC_VERSION_MISMATCH, message));
             return Ok(());
@@ -169,36 +172,39 @@ impl Rockspec {
     }
 
     /// Whether it lists any module of that plugin.
-    pub fn knows(&self, plugin: &str) -> bool {
+    pub fn lists_plugin(&self, plugin: &str) -> bool {
         self.files(plugin).next().is_some()
     }
 
     /// (path below `kong/plugins/NAME`, file relative to the sources) of one plugin's modules.
     pub fn files<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = (String, &'a str)> {
-        let own = format!("kong/plugins/{plugin}/");
-        self.placed()
-            .filter_map(move |(path, file)| Some((path.strip_prefix(&own)?.to_owned(), file)))
+        let plugin_dir = format!("kong/plugins/{plugin}/");
+        self.placed().filter_map(move |(path, file)| {
+            Some((path.strip_prefix(&plugin_dir)?.to_owned(), file))
+        })
     }
 
     /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places them: init.lua keeps
     /// its name.
+    // RENAME: installed_modules
     pub fn placed(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
-            let init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";
-            (
-                if init {
-                    format!("{path}/init.lua")
-                } else {
-                    format!("{path}.lua")
-                },
-                file.as_str(),
-            )
+            let is_init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";
+            let path = if is_init {
+                format!("{path}/init.lua")
+            } else {
+                format!("{path}.lua")
+            };
+            (path, file.as_str())
         })
     }
 
     /// The path of a listed file in the tree, relative to `base`; `None` if that leads out of the tree.
-    pub fn place(&self, base: &str, file: &str) -> Option<String> {
+    pub fn resolve_path(&self, base: &str, file: &str) -> Option<String> {
+        if file.starts_with('/') {
+            return None;
+        }
         let mut parts: Vec<&str> = path::parts(base).collect();
         for part in path::parts(file) {
             match part {
@@ -206,20 +212,24 @@ impl Rockspec {
                 part => parts.push(part),
             }
         }
-        path::clean(parts.join("/").as_bytes())
-            .ok()
-            .filter(|_| !file.starts_with('/'))
+        path::normalize(parts.join("/").as_bytes()).ok()
     }
 
     /// Whether it lists no modules at all.
-    pub fn is_silent(&self) -> bool {
+    pub fn lists_no_modules(&self) -> bool {
         self.modules.is_empty() && self.native.is_none()
     }
 
     /// The version without its revision. `None` for a development version, which does not identify the contents.
-    pub fn release(&self) -> Option<String> {
-        naming::release(&self.version)
+    pub fn release_version(&self) -> Option<String> {
+        naming::release_version(&self.version)
     }
+}
+
+fn strip_kong_prefix(name: &str) -> &str {
+    name.strip_prefix("kong-plugin-")
+        .or_else(|| name.strip_prefix("kong-"))
+        .unwrap_or(name)
 }
 
 /// The general dependencies, and those for Unix and Linux.

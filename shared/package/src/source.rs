@@ -13,8 +13,8 @@ use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
 use super::around::ParentRockspec;
-use super::error::{plugin_name, refused, shown_all};
-use super::layout::{self, ChosenPlugin, Outcome, Query};
+use super::error::{plugin_name, quote_names, refused};
+use super::layout::{self, ChosenPlugin, Outcome, Query, RockspecVersion, SourceKind};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
 use super::tree::Tree;
@@ -57,12 +57,12 @@ impl LoadOptions {
         }
     }
 
-    fn query<'a>(&'a self, stem: &'a str, archive: bool) -> Query<'a> {
+    fn query<'a>(&'a self, stem: &'a str, kind: SourceKind) -> Query<'a> {
         Query {
             options: self,
             rockspec: None,
             stem,
-            archive,
+            kind,
             outer: Vec::new(),
         }
     }
@@ -77,6 +77,7 @@ pub struct LoadedPackage {
     /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
     /// Harmless mistakes in the rockspec: (rule, sentence).
+    // RENAME: warnings
     pub oddities: Vec<(Code, String)>,
 }
 
@@ -95,7 +96,7 @@ impl From<Package> for LoadedPackage {
 /// The plugin in a directory or archive, or the names of several.
 #[derive(Clone, Debug)]
 pub struct Sources {
-    pub(super) found: Outcome,
+    pub(super) outcome: Outcome,
     hints: VersionHints,
 }
 
@@ -124,63 +125,81 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
 /// `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`. About its rockspec: `ROCKSPEC_INVALID`,
 /// `ROCKSPEC_ENDLESS`, `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
 pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
-    let shown = path.to_string_lossy();
-    let found = fs::metadata(path).map_err(|e| archive::unreadable(&e, &shown))?;
-    let real = fs::canonicalize(path).map_err(|e| archive::unreadable(&e, &shown))?;
-    let file_name = real.file_name().unwrap_or_default().to_string_lossy();
-    let mut tree = Tree::new();
+    let path_text = path.to_string_lossy();
+    let metadata = fs::metadata(path).map_err(|e| archive::read_error(&e, &path_text))?;
+    let real_path = fs::canonicalize(path).map_err(|e| archive::read_error(&e, &path_text))?;
+    let file_name = real_path.file_name().unwrap_or_default().to_string_lossy();
 
-    if found.is_file() && file_name.ends_with(".rockspec") {
-        let (sources, mut rockspec) = around::named(&real, lua)?;
-        let stem = sources.file_name().unwrap_or_default().to_string_lossy();
-        rockspec.dir = directory::read(&sources, &mut tree)?;
-        let query = Query {
-            rockspec: Some(rockspec),
-            ..options.query(&stem, false)
-        };
-        return Ok(Sources {
-            found: layout::find(tree, query, lua)?,
-            hints: VersionHints::Rockspec,
-        });
+    if metadata.is_dir() {
+        return read_directory(path, &real_path, options, lua);
     }
-
-    if found.is_dir() {
-        let prefix = directory::read(path, &mut tree)?;
-        let found = layout::find(tree, options.query(&file_name, false), lua)?;
-        let above = match &found {
-            Outcome::Plugin(chosen) if !options.ignore_rockspec => {
-                above(&real, &prefix, chosen, lua)
-            }
-            _ => None,
-        };
-        if let (Outcome::Plugin(chosen), Some(above), None) = (&found, &above, &options.name)
-            && chosen.is_bare
-            && chosen.plugin.as_str() != above.plugin
-        {
-            let named = LoadOptions {
-                name: Some(plugin_name(&above.plugin)?),
-                ..options.clone()
-            };
-            return read(path, &named, lua);
-        }
-        return Ok(Sources {
-            found,
-            hints: VersionHints::Above(above.and_then(|a| a.version)),
-        });
-    }
-
-    if !found.is_file() {
+    if !metadata.is_file() {
         return Err(refused(
             Code::NOT_AN_ARCHIVE,
-            format!("{shown} is neither a file nor a directory"),
+            format!("{path_text} is neither a file nor a directory"),
         ));
     }
-    check_size(found.len())?;
+    if file_name.ends_with(".rockspec") {
+        return read_rockspec(&real_path, options, lua);
+    }
 
-    let mut unpacked = MAX_UNPACKED;
-    let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
-    archive::read(file, &mut tree, &mut unpacked)?;
-    find_in_archive(tree, unpacked, &file_name, options, lua)
+    check_size(metadata.len())?;
+    let mut tree = Tree::new();
+    let mut unpack_budget = MAX_UNPACKED;
+    let file = File::open(path).map_err(|e| archive::read_error(&e, &path_text))?;
+    archive::read(file, &mut tree, &mut unpack_budget)?;
+    find_in_archive(tree, unpack_budget, &file_name, options, lua)
+}
+
+fn read_rockspec(
+    path: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<Sources, Fault> {
+    let (source_dir, mut rockspec) = around::read_with_source_dir(path, lua)?;
+    let stem = source_dir.file_name().unwrap_or_default().to_string_lossy();
+    let mut tree = Tree::new();
+    rockspec.dir = directory::read(&source_dir, &mut tree)?;
+    let query = Query {
+        rockspec: Some(rockspec),
+        ..options.query(&stem, SourceKind::Directory)
+    };
+    Ok(Sources {
+        outcome: layout::find(tree, query, lua)?,
+        hints: VersionHints::GivenRockspec,
+    })
+}
+
+fn read_directory(
+    path: &Path,
+    real_path: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<Sources, Fault> {
+    let dir_name = real_path.file_name().unwrap_or_default().to_string_lossy();
+    let mut tree = Tree::new();
+    let prefix = directory::read(path, &mut tree)?;
+    let outcome = layout::find(tree, options.query(&dir_name, SourceKind::Directory), lua)?;
+
+    let mut parent_version = None;
+    if let Outcome::Plugin(chosen) = &outcome
+        && !options.ignore_rockspec
+        && let Some(parent) = find_parent_rockspec(real_path, &prefix, chosen, lua)
+    {
+        // The name of a bare plugin was a guess, so start again with the rockspec's name.
+        if chosen.is_bare && options.name.is_none() && chosen.plugin.as_str() != parent.plugin {
+            let with_name = LoadOptions {
+                name: Some(plugin_name(&parent.plugin)?),
+                ..options.clone()
+            };
+            return read(path, &with_name, lua);
+        }
+        parent_version = parent.version;
+    }
+    Ok(Sources {
+        outcome,
+        hints: VersionHints::ParentRockspec(parent_version),
+    })
 }
 
 pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
@@ -191,30 +210,34 @@ pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
     Err(refused(Code::ARCHIVE_TOO_LARGE, message))
 }
 
-/// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpacked` bytes.
+/// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpack_budget` bytes.
 pub(super) fn find_in_archive(
     tree: Tree,
-    mut unpacked: u64,
+    mut unpack_budget: u64,
     file_name: &str,
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<Sources, Fault> {
     let stem = naming::stem(file_name);
-    let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
+    let rock_version = if file_name.ends_with(".rock") {
+        naming::version_of_rock(stem)
+    } else {
+        None
+    };
 
-    let found = match layout::find(tree, options.query(stem, true), lua)? {
+    let outcome = match layout::find(tree, options.query(stem, SourceKind::Archive), lua)? {
         Outcome::Inner {
             stem,
             bytes,
             rockspecs,
         } => {
             let mut tree = Tree::new();
-            archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+            archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
             layout::find(
                 tree,
                 Query {
                     outer: rockspecs,
-                    ..options.query(&stem, true)
+                    ..options.query(&stem, SourceKind::Archive)
                 },
                 lua,
             )?
@@ -222,8 +245,8 @@ pub(super) fn find_in_archive(
         plugin => plugin,
     };
     Ok(Sources {
-        found,
-        hints: VersionHints::Name(rock),
+        outcome,
+        hints: VersionHints::RockFileName(rock_version),
     })
 }
 
@@ -241,17 +264,17 @@ pub fn read_published(
     };
 
     let stem = rockspec.stem.clone();
-    let found = layout::find(
+    let outcome = layout::find(
         tree,
         Query {
             rockspec: Some(rockspec),
-            ..options.query(&stem, true)
+            ..options.query(&stem, SourceKind::Archive)
         },
         lua,
     )?;
     Ok(Sources {
-        found,
-        hints: VersionHints::Rockspec,
+        outcome,
+        hints: VersionHints::GivenRockspec,
     })
 }
 
@@ -259,62 +282,67 @@ pub fn read_published(
 #[derive(Clone, Debug)]
 enum VersionHints {
     /// The user gave a rockspec. Its version counts, whatever the handler says.
-    Rockspec,
+    GivenRockspec,
     /// The version in a rockspec above the given directory.
-    Above(Option<String>),
+    ParentRockspec(Option<String>),
     /// The version in the rock's file name.
-    Name(Option<String>),
+    RockFileName(Option<String>),
 }
 
 /// The contents of a rockspec above the directory, unless one inside it lists the plugin.
-fn above(
+fn find_parent_rockspec(
     dir: &Path,
     prefix: &str,
     chosen: &ChosenPlugin,
     lua: &dyn Evaluator,
 ) -> Option<ParentRockspec> {
-    if chosen.version.as_ref().is_some_and(|(_, lists)| *lists) {
+    if chosen
+        .version
+        .as_ref()
+        .is_some_and(|version| version.lists_plugin)
+    {
         return None;
     }
-    let handler = |mark: &&str| {
-        let placed = artifact::full_path(&chosen.plugin, mark);
-        chosen.origins.iter().find(|(to, _)| *to == placed)
-    };
-    let (placed, from) = layout::MARKS.iter().find_map(handler)?;
-    let file =
-        fs::canonicalize(dir.join(from.strip_prefix(prefix)?.trim_start_matches('/'))).ok()?;
-    around::listed_above(dir, &file, placed, lua)
+    let (lua_path, tree_path) = layout::ENTRY_POINTS.iter().find_map(|entry_point| {
+        let lua_path = artifact::full_path(&chosen.plugin, entry_point);
+        chosen.origins.iter().find(|(path, _)| *path == lua_path)
+    })?;
+    let relative = tree_path.strip_prefix(prefix)?.trim_start_matches('/');
+    let file = fs::canonicalize(dir.join(relative)).ok()?;
+    around::find_parent_rockspec(dir, &file, lua_path, lua)
 }
 
-/// Chooses the version. If rockspec and handler differ, one of them was not updated, so the newer one counts.
-fn version(
+/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints.
+fn choose_version(
     code: Option<String>,
-    rockspec: Option<(String, bool)>,
-    said: VersionHints,
+    rockspec: Option<RockspecVersion>,
+    hints: VersionHints,
 ) -> Option<String> {
-    let (is_named, rockspec, rock) = match said {
-        VersionHints::Rockspec => (true, rockspec, None),
-        VersionHints::Above(above) => (
-            false,
-            above.map(|version| (version, true)).or(rockspec),
-            None,
-        ),
-        VersionHints::Name(rock) => (false, rockspec, rock),
-    };
-    match (code, rockspec) {
-        (_, Some((rockspec, _))) if is_named => Some(rockspec),
-        (Some(code), Some((rockspec, true))) => match compare(&code, &rockspec) {
-            Some(Ordering::Greater | Ordering::Equal) => Some(code),
-            _ => Some(rockspec),
-        },
-        (code, rockspec) => code.or(rockspec.map(|(version, _)| version)).or(rock),
+    match (hints, rockspec) {
+        (VersionHints::GivenRockspec, Some(rockspec)) => Some(rockspec.version),
+        (VersionHints::ParentRockspec(Some(parent_version)), _) => {
+            Some(newer_of(code, parent_version))
+        }
+        (_, Some(rockspec)) if rockspec.lists_plugin => Some(newer_of(code, rockspec.version)),
+        (_, Some(rockspec)) => code.or(Some(rockspec.version)),
+        (VersionHints::RockFileName(rock_version), None) => code.or(rock_version),
+        (_, None) => code,
+    }
+}
+
+/// If handler and rockspec differ, one of them was not updated, so the newer one counts.
+fn newer_of(code: Option<String>, rockspec: String) -> String {
+    match code {
+        Some(code) if compare(&code, &rockspec).is_some_and(Ordering::is_ge) => code,
+        _ => rockspec,
     }
 }
 
 impl Sources {
     /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
+    // RENAME: ambiguous_names
     pub fn several(&self) -> Option<&[String]> {
-        if let Outcome::Several(names) = &self.found {
+        if let Outcome::Several(names) = &self.outcome {
             Some(names)
         } else {
             None
@@ -331,15 +359,19 @@ impl Sources {
             plugin,
             files,
             origins,
-            mut beside,
-            nearby,
+            mut extra_modules,
+            nearby_files,
             rockspec,
-            version: listed,
+            version: rockspec_version,
             ..
-        } = match self.found {
+        } = match self.outcome {
             Outcome::Plugin(chosen) => *chosen,
             Outcome::Several(names) => {
-                let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
+                let message = format!(
+                    "it contains {} plugins: {}",
+                    names.len(),
+                    quote_names(&names)
+                );
                 return Err(
                     Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name")
                 );
@@ -350,34 +382,39 @@ impl Sources {
             }
         };
 
-        beside.retain(|module| {
-            options.allow_shadow || !extras::is_on_all(&module.path, &options.kongs)
+        extra_modules.retain(|module| {
+            options.allow_shadow || !extras::is_in_every_kong(&module.path, &options.kongs)
         });
-        let left_out = nearby
+        let left_out = nearby_files
             .into_iter()
-            .filter(|path| beside.iter().all(|module| module.from != *path));
+            .filter(|path| extra_modules.iter().all(|module| module.from != *path));
         let mut package = Package {
             left_out: left_out.take(MAX_LEFT_OUT).collect(),
             ..Package::new(plugin, files)?
         };
+        // Rejects an invalid kctl.toml.
         package.nginx()?;
 
-        let origins = beside
+        let origins = extra_modules
             .iter()
             .map(|module| (module.path.clone(), module.from.clone()))
             .chain(origins)
             .collect();
-        if !beside.is_empty() {
+        if !extra_modules.is_empty() {
             package = package.with_extras(
-                beside
+                extra_modules
                     .into_iter()
                     .map(|module| (module.path, module.bytes))
                     .collect(),
             )?;
         }
 
-        let found = version(naming::version_of_code(&package), listed, self.hints);
-        if let Some(version) = options.version.clone().or(found) {
+        let source_version = choose_version(
+            naming::version_of_code(&package),
+            rockspec_version,
+            self.hints,
+        );
+        if let Some(version) = options.version.clone().or(source_version) {
             package.version = version;
         }
         let (dependencies, oddities) = rockspec

@@ -10,12 +10,13 @@ use kctl_shared::fault::Fault;
 
 use kctl_shared::codes::Code;
 
-use super::archive::{corrupt, fill, too_large, truncated, unreadable};
-use super::error::{refused, shown};
+use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
+use super::error::{quote_name, refused};
 use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
 const BLOCK: usize = 512;
+const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 /// Bytes of one extended header: paths and attributes of one file, with room to spare.
 const MAX_EXTENSION: u64 = 256 * 1024;
 
@@ -28,7 +29,13 @@ pub(super) fn is_header(block: &[u8]) -> bool {
     let sum: u32 = block
         .iter()
         .enumerate()
-        .map(|(i, b)| u32::from(if (148..156).contains(&i) { b' ' } else { *b }))
+        .map(|(i, b)| {
+            u32::from(if CHECKSUM_FIELD.contains(&i) {
+                b' '
+            } else {
+                *b
+            })
+        })
         .sum();
     Header::from_byte_slice(block)
         .cksum()
@@ -41,7 +48,8 @@ struct Extension {
     path: Option<Vec<u8>>,
     target: Option<Vec<u8>>,
     size: Option<u64>,
-    seen: bool,
+    /// An extended header was read, so an entry must follow.
+    is_pending: bool,
 }
 
 /// Reads to the end of the input: only padding may follow the archive.
@@ -49,17 +57,17 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
     let mut extension = Extension::default();
     let mut block = [0; BLOCK];
     loop {
-        match fill(input, &mut block).map_err(|e| unreadable(&e, ""))? {
+        match fill(input, &mut block).map_err(|e| read_error(&e, ""))? {
             BLOCK => {}
             0 => return Err(truncated("its list of files (there is no end mark)")),
             _ => return Err(truncated("a header")),
         }
 
         if block == [0; BLOCK] {
-            return if extension.seen {
+            return if extension.is_pending {
                 Err(corrupt("an extended header belongs to no file"))
             } else {
-                padding(input)
+                expect_only_zeros(input)
             };
         }
 
@@ -71,12 +79,20 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
             .entry_size()
             .map_err(|_| corrupt("a header has no valid size"))?;
         match header.entry_type() {
-            EntryType::XHeader => pax(&extended(input, size)?, &mut extension)?,
-            EntryType::XGlobalHeader => global(&extended(input, size)?)?,
-            EntryType::GNULongName => set(&mut extension.path, gnu(extended(input, size)?))?,
-            EntryType::GNULongLink => set(&mut extension.target, gnu(extended(input, size)?))?,
+            EntryType::XHeader => {
+                apply_pax_header(&read_extended_header(input, size)?, &mut extension)?
+            }
+            EntryType::XGlobalHeader => check_global_header(&read_extended_header(input, size)?)?,
+            EntryType::GNULongName => set_once(
+                &mut extension.path,
+                strip_trailing_nul(read_extended_header(input, size)?),
+            )?,
+            EntryType::GNULongLink => set_once(
+                &mut extension.target,
+                strip_trailing_nul(read_extended_header(input, size)?),
+            )?,
             kind => {
-                entry(
+                read_entry(
                     input,
                     header,
                     kind,
@@ -87,15 +103,15 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
                 continue;
             }
         }
-        extension.seen |= header.entry_type() != EntryType::XGlobalHeader;
+        extension.is_pending |= header.entry_type() != EntryType::XGlobalHeader;
     }
 }
 
-fn padding(input: &mut dyn Read) -> Result<(), Fault> {
+fn expect_only_zeros(input: &mut dyn Read) -> Result<(), Fault> {
     let mut buffer = [0; 4096];
     loop {
         // Reading on also lets the decompressor check its checksum.
-        let n = fill(input, &mut buffer).map_err(|e| unreadable(&e, ""))?;
+        let n = fill(input, &mut buffer).map_err(|e| read_error(&e, ""))?;
         if buffer[..n].iter().any(|b| *b != 0) {
             return Err(corrupt("there is data after the end of the archive"));
         }
@@ -105,7 +121,7 @@ fn padding(input: &mut dyn Read) -> Result<(), Fault> {
     }
 }
 
-fn entry(
+fn read_entry(
     input: &mut dyn Read,
     header: &Header,
     kind: EntryType,
@@ -115,51 +131,51 @@ fn entry(
 ) -> Result<(), Fault> {
     let path = match extension.path {
         Some(path) => path,
-        None => name(header)?,
+        None => read_name(header)?,
     };
 
-    let shown = || shown(&String::from_utf8_lossy(&path));
+    let quoted_path = || quote_name(&String::from_utf8_lossy(&path));
     if extension.size.is_some_and(|s| s != size) {
-        return Err(corrupt(format!("{} has two sizes", shown())));
+        return Err(corrupt(format!("{} has two sizes", quoted_path())));
     }
     let mode = header
         .mode()
-        .map_err(|_| corrupt(format!("{} has no valid mode", shown())))?;
-    let directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
+        .map_err(|_| corrupt(format!("{} has no valid mode", quoted_path())))?;
+    let is_directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
-    if mode & 0o6000 != 0 && !directory {
+    if mode & SET_ID_BITS != 0 && !is_directory {
         return Err(refused(
             Code::MODE_NOT_ALLOWED,
-            format!("{} is set-user-id or set-group-id", shown()),
+            format!("{} is set-user-id or set-group-id", quoted_path()),
         ));
     }
 
-    let special = |what: &str| {
+    let reject_special = |what: &str| {
         Err(refused(
             Code::SPECIAL_FILE_NOT_ALLOWED,
-            format!("{} is {what}", shown()),
+            format!("{} is {what}", quoted_path()),
         ))
     };
-    if size != 0 && (directory || kind == EntryType::Symlink) {
+    if size != 0 && (is_directory || kind == EntryType::Symlink) {
         return Err(corrupt(format!(
             "{} has content, which its type cannot have",
-            shown()
+            quoted_path()
         )));
     }
 
     match kind {
-        _ if directory => tree.directory(&path),
+        _ if is_directory => tree.add_directory(&path),
         EntryType::Regular | EntryType::Continuous => {
             if size > MAX_UNPACKED {
                 return Err(too_large());
             }
-            if tree.file(&path, size, &mut input.take(size))? < size {
-                return Err(truncated(&shown()));
+            if tree.add_file(&path, size, &mut input.take(size))? < size {
+                return Err(truncated(&quoted_path()));
             }
-            let rest = (BLOCK - (size % BLOCK as u64) as usize) % BLOCK;
-            match fill(input, &mut [0; BLOCK][..rest]).map_err(|e| unreadable(&e, ""))? {
-                n if n == rest => Ok(()),
-                _ => Err(truncated(&shown())),
+            let padding_len = super::artifact::padding(size);
+            match fill(input, &mut [0; BLOCK][..padding_len]).map_err(|e| read_error(&e, ""))? {
+                n if n == padding_len => Ok(()),
+                _ => Err(truncated(&quoted_path())),
             }
         }
         EntryType::Symlink => {
@@ -170,16 +186,16 @@ fn entry(
                     .map(|t| t.into_owned())
                     .unwrap_or_default(),
             };
-            tree.link(&path, &target)
+            tree.add_link(&path, &target)
         }
         EntryType::Link => Err(refused(
             Code::LINK_NOT_ALLOWED,
-            format!("{} is a hard link to another file", shown()),
+            format!("{} is a hard link to another file", quoted_path()),
         )),
-        EntryType::Char | EntryType::Block => special("a device"),
-        EntryType::Fifo => special("a pipe"),
-        EntryType::GNUSparse => special("a sparse file"),
-        other => special(&format!(
+        EntryType::Char | EntryType::Block => reject_special("a device"),
+        EntryType::Fifo => reject_special("a pipe"),
+        EntryType::GNUSparse => reject_special("a sparse file"),
+        other => reject_special(&format!(
             "of the unknown type {:?}",
             char::from(other.as_byte())
         )),
@@ -187,11 +203,11 @@ fn entry(
 }
 
 /// The name of a header without extension. Bytes behind a NUL would be seen by some readers and not by others.
-fn name(header: &Header) -> Result<Vec<u8>, Fault> {
+fn read_name(header: &Header) -> Result<Vec<u8>, Fault> {
     let field = &header.as_old().name;
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
-        let name = shown(&String::from_utf8_lossy(&field[..end]));
+        let name = quote_name(&String::from_utf8_lossy(&field[..end]));
         return Err(refused(
             Code::PATH_ESCAPE,
             format!("{name} has a NUL byte in its name"),
@@ -200,14 +216,14 @@ fn name(header: &Header) -> Result<Vec<u8>, Fault> {
     Ok(header.path_bytes().into_owned())
 }
 
-fn extended(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, Fault> {
+fn read_extended_header(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, Fault> {
     if size > MAX_EXTENSION {
         return Err(corrupt(format!(
             "an extended header has {size} bytes, but at most {MAX_EXTENSION} are allowed"
         )));
     }
     let mut bytes = vec![0; (size as usize).next_multiple_of(BLOCK)];
-    if fill(input, &mut bytes).map_err(|e| unreadable(&e, ""))? < bytes.len() {
+    if fill(input, &mut bytes).map_err(|e| read_error(&e, ""))? < bytes.len() {
         return Err(truncated("an extended header"));
     }
     bytes.truncate(size as usize);
@@ -215,14 +231,14 @@ fn extended(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, Fault> {
 }
 
 /// GNU ends a long name with one NUL.
-fn gnu(mut name: Vec<u8>) -> Vec<u8> {
+fn strip_trailing_nul(mut name: Vec<u8>) -> Vec<u8> {
     if name.last() == Some(&0) {
         name.pop();
     }
     name
 }
 
-fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
+fn set_once<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
     match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(corrupt(
@@ -235,27 +251,27 @@ fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
 type Record<'a> = (&'a [u8], &'a [u8]);
 
 /// Records `LENGTH KEY=VALUE\n`, where the length counts the whole record.
-fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
+fn parse_pax_records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
     let bad = || corrupt("an extended header cannot be read");
-    let mut found = Vec::new();
+    let mut records = Vec::new();
     while !bytes.is_empty() {
-        let blank = bytes.iter().position(|b| *b == b' ').ok_or_else(bad)?;
-        let length = std::str::from_utf8(&bytes[..blank])
+        let space = bytes.iter().position(|b| *b == b' ').ok_or_else(bad)?;
+        let length = std::str::from_utf8(&bytes[..space])
             .ok()
             .and_then(|n| n.parse().ok())
             .ok_or_else(bad)?;
         let record = bytes
-            .get(blank + 1..length)
+            .get(space + 1..length)
             .and_then(|r| r.strip_suffix(b"\n"))
             .ok_or_else(bad)?;
         let equals = record.iter().position(|b| *b == b'=').ok_or_else(bad)?;
-        found.push((&record[..equals], &record[equals + 1..]));
+        records.push((&record[..equals], &record[equals + 1..]));
         bytes = &bytes[length..];
     }
-    Ok(found)
+    Ok(records)
 }
 
-fn sparse(key: &[u8]) -> Result<(), Fault> {
+fn reject_sparse(key: &[u8]) -> Result<(), Fault> {
     if key.starts_with(b"GNU.sparse.") {
         return Err(Fault::new(
             Code::SPECIAL_FILE_NOT_ALLOWED,
@@ -266,15 +282,15 @@ fn sparse(key: &[u8]) -> Result<(), Fault> {
     Ok(())
 }
 
-fn pax(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault> {
-    for (key, value) in records(bytes)? {
-        sparse(key)?;
+fn apply_pax_header(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault> {
+    for (key, value) in parse_pax_records(bytes)? {
+        reject_sparse(key)?;
         match key {
-            b"path" => set(&mut extension.path, value.to_vec())?,
-            b"linkpath" => set(&mut extension.target, value.to_vec())?,
+            b"path" => set_once(&mut extension.path, value.to_vec())?,
+            b"linkpath" => set_once(&mut extension.target, value.to_vec())?,
             b"size" => {
                 let size = std::str::from_utf8(value).ok().and_then(|n| n.parse().ok());
-                set(
+                set_once(
                     &mut extension.size,
                     size.ok_or_else(|| corrupt("an extended header has no valid size"))?,
                 )?;
@@ -286,9 +302,9 @@ fn pax(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault> {
 }
 
 /// A header for all files that follow: `git archive` leaves its commit there. It may not rename or resize them.
-fn global(bytes: &[u8]) -> Result<(), Fault> {
-    for (key, _) in records(bytes)? {
-        sparse(key)?;
+fn check_global_header(bytes: &[u8]) -> Result<(), Fault> {
+    for (key, _) in parse_pax_records(bytes)? {
+        reject_sparse(key)?;
         if matches!(key, b"path" | b"linkpath" | b"size") {
             return Err(corrupt("a global header gives all files one name or size"));
         }

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{refused, shown};
+use super::error::{quote_name, refused};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::{archive, go, path};
 
@@ -27,58 +27,93 @@ pub(super) enum Node {
 pub(super) enum Body {
     Kept(Vec<u8>),
     /// May be the plugin's, but exceeds a limit; with its size, as far as it was read.
-    Dropped(u64),
+    OverLimit(u64),
     /// Cannot be the plugin's.
-    Foreign,
+    Irrelevant,
 }
 
 #[derive(Debug)]
 pub(super) struct Tree {
     pub nodes: BTreeMap<String, Node>,
     /// Directories that are links to others, whose files may also be in the tree under their real names.
-    pub linked: BTreeSet<String>,
-    entries: usize,
-    /// Bytes that may still be kept of files below `kong/plugins`, of other Lua, of archives inside, and of Lua in
-    /// directories of tests.
-    left: [u64; 4],
+    pub linked_dirs: BTreeSet<String>,
+    entry_count: usize,
+    /// The bytes that may still be kept, indexed by [`Category`].
+    bytes_left: [u64; Category::ALL.len()],
     /// It keeps the files of a plugin in Go instead.
     is_for_executables: bool,
 }
 
-/// The budget in `left` that a file's content counts against; `None` for content that is not kept.
-fn budget(path: &str) -> Option<usize> {
-    // The outermost directory of an archive may be called anything, `test` too.
-    let inner = path.split_once('/').map_or("", |(_, inner)| inner);
-    if path::hidden(path) {
-        None
-    } else if path::is_in_ignored_dir(inner)
-        && path::canonical(path).is_none_or(|c| path::is_in_ignored_dir(c.above))
-    {
-        // A rockspec may list it as a module.
-        path.ends_with(".lua").then_some(3)
-    } else if path::canonical(path).is_some() {
-        Some(0)
-    } else if path.ends_with(".lua")
-        || path.ends_with(".rockspec")
-        || path::native(path)
-        || path::declaration(path)
-    {
-        Some(1)
-    } else if path::archive(path) && path::parts(path).count() <= 2 {
-        Some(2)
-    } else {
-        None
+/// The kinds of files whose content is kept. Each has its own budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Category {
+    /// Any file below `kong/plugins`.
+    Plugin,
+    /// Lua, rockspecs, libraries and kctl.toml elsewhere.
+    OtherCode,
+    InnerArchive,
+    /// Lua in tests and vendored trees. A rockspec may list it as a module.
+    IgnoredLua,
+}
+
+impl Category {
+    const ALL: [Self; 4] = [
+        Self::Plugin,
+        Self::OtherCode,
+        Self::InnerArchive,
+        Self::IgnoredLua,
+    ];
+
+    /// `None` for a file whose content is not kept.
+    fn of(path: &str) -> Option<Self> {
+        // The outermost directory of an archive may be called anything, `test` too.
+        let inner = path.split_once('/').map_or("", |(_, inner)| inner);
+        if path::is_hidden(path) {
+            None
+        } else if path::is_in_ignored_dir(inner)
+            && path::split_plugin_path(path)
+                .is_none_or(|place| path::is_in_ignored_dir(place.base_dir))
+        {
+            path.ends_with(".lua").then_some(Self::IgnoredLua)
+        } else if path::split_plugin_path(path).is_some() {
+            Some(Self::Plugin)
+        } else if path.ends_with(".lua")
+            || path.ends_with(".rockspec")
+            || path::is_native_library(path)
+            || path::is_declaration(path)
+        {
+            Some(Self::OtherCode)
+        } else if path::is_archive(path) && path::parts(path).count() <= 2 {
+            Some(Self::InnerArchive)
+        } else {
+            None
+        }
+    }
+
+    fn max_total_bytes(self) -> u64 {
+        match self {
+            Self::Plugin | Self::OtherCode => MAX_TOTAL_BYTES,
+            Self::InnerArchive => MAX_INNER,
+            Self::IgnoredLua => MAX_FILE_BYTES,
+        }
+    }
+
+    fn max_file_bytes(self) -> u64 {
+        if self == Self::InnerArchive {
+            MAX_INNER
+        } else {
+            MAX_FILE_BYTES
+        }
     }
 }
 
 impl Tree {
     pub fn new() -> Self {
-        let left = [MAX_TOTAL_BYTES, MAX_TOTAL_BYTES, MAX_INNER, MAX_FILE_BYTES];
         Self {
             nodes: BTreeMap::new(),
-            linked: BTreeSet::new(),
-            entries: 0,
-            left,
+            linked_dirs: BTreeSet::new(),
+            entry_count: 0,
+            bytes_left: Category::ALL.map(Category::max_total_bytes),
             is_for_executables: false,
         }
     }
@@ -95,113 +130,107 @@ impl Tree {
     }
 
     /// Whether to read the content of a file in a directory. In an archive, everything is read to verify it.
-    pub fn wants(path: &str) -> bool {
-        matches!(budget(path), Some(0 | 1 | 3))
+    pub fn should_read(path: &str) -> bool {
+        Category::of(path).is_some_and(|category| category != Category::InnerArchive)
     }
 
-    pub fn directory(&mut self, raw: &[u8]) -> Result<(), Fault> {
-        let path = self.admit(raw)?;
+    pub fn add_directory(&mut self, raw_path: &[u8]) -> Result<(), Fault> {
+        let path = self.count_and_normalize(raw_path)?;
         if path.is_empty() {
             return Ok(());
         }
-        self.put(path, Node::Directory)
+        self.insert(path, Node::Directory)
     }
 
     /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin needs it.
-    pub fn link(&mut self, raw: &[u8], target: &[u8]) -> Result<(), Fault> {
-        let path = self.admit(raw)?;
+    pub fn add_link(&mut self, raw_path: &[u8], target: &[u8]) -> Result<(), Fault> {
+        let path = self.count_and_normalize(raw_path)?;
         if path::leads_out(&path, target) {
-            return Err(link_out(&path, &String::from_utf8_lossy(target)));
+            return Err(escaping_link_error(&path, &String::from_utf8_lossy(target)));
         }
-        if path::canonical(&path).is_some_and(|c| !path::is_in_ignored_dir(c.above))
-            && !path::hidden(&path)
+        if path::split_plugin_path(&path)
+            .is_some_and(|place| !path::is_in_ignored_dir(place.base_dir))
+            && !path::is_hidden(&path)
         {
-            return Err(link_inside(&path));
+            return Err(link_in_plugin_error(&path));
         }
-        self.put(path, Node::Link)
+        self.insert(path, Node::Link)
     }
 
     /// Adds a file. Reads all of `content` and returns its length.
-    pub fn file(&mut self, raw: &[u8], size: u64, content: &mut dyn Read) -> Result<u64, Fault> {
-        let path = self.admit(raw)?;
+    pub fn add_file(
+        &mut self,
+        raw_path: &[u8],
+        size: u64,
+        content: &mut dyn Read,
+    ) -> Result<u64, Fault> {
+        let path = self.count_and_normalize(raw_path)?;
         if self.is_for_executables {
-            return self.executable(path, content);
+            return self.add_go_file(path, content);
         }
-        let budget = budget(&path);
-        let most = budget.map_or(0, |b| {
-            let one = if b == 2 { MAX_INNER } else { MAX_FILE_BYTES };
-            self.left[b].min(one)
+        let category = Category::of(&path);
+        let max_bytes = category.map_or(0, |category| {
+            self.bytes_left[category as usize].min(category.max_file_bytes())
         });
 
-        let mut kept = Vec::new();
-        let mut keep = budget.is_some() && size <= most;
-        if keep {
-            kept.reserve_exact(usize::try_from(size).unwrap_or(0));
+        let mut bytes = Vec::new();
+        let mut is_within_limit = category.is_some() && size <= max_bytes;
+        if is_within_limit {
+            bytes.reserve_exact(usize::try_from(size).unwrap_or(0));
         }
 
+        // `size` is only what the source claims, so the limit is checked again while reading.
         let mut buffer = vec![0; BUFFER];
-        let mut read = 0;
+        let mut bytes_read = 0;
         loop {
             let n = content
                 .read(&mut buffer)
-                .map_err(|e| archive::unreadable(&e, &path))?;
+                .map_err(|e| archive::read_error(&e, &path))?;
             if n == 0 {
                 break;
             }
-            read += n as u64;
-            keep &= read <= most;
-            if keep {
-                kept.extend_from_slice(&buffer[..n]);
+            bytes_read += n as u64;
+            is_within_limit &= bytes_read <= max_bytes;
+            if is_within_limit {
+                bytes.extend_from_slice(&buffer[..n]);
             } else {
-                kept = Vec::new();
+                bytes = Vec::new();
             }
         }
 
-        let body = match budget {
-            None => Body::Foreign,
-            Some(_) if !keep => Body::Dropped(read.max(size)),
-            Some(b) => {
-                self.left[b] -= read;
-                Body::Kept(kept)
+        let body = match category {
+            None => Body::Irrelevant,
+            Some(_) if !is_within_limit => Body::OverLimit(bytes_read.max(size)),
+            Some(category) => {
+                self.bytes_left[category as usize] -= bytes_read;
+                Body::Kept(bytes)
             }
         };
-        self.put(path, Node::File(body))?;
-        Ok(read)
+        self.insert(path, Node::File(body))?;
+        Ok(bytes_read)
     }
 
-    /// Only the limit of the whole archive bounds what this keeps.
-    fn executable(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
-        let mut read = || -> io::Result<(u64, Body)> {
-            let mut bytes = Vec::new();
-            content.take(go::HEAD as u64).read_to_end(&mut bytes)?;
-            if !go::is_kept(&path, &bytes) {
-                return Ok((
-                    bytes.len() as u64 + io::copy(content, &mut io::sink())?,
-                    Body::Foreign,
-                ));
-            }
-            content.read_to_end(&mut bytes)?;
-            Ok((bytes.len() as u64, Body::Kept(bytes)))
-        };
-
-        let (size, body) = read().map_err(|e| archive::unreadable(&e, &path))?;
-        self.put(path, Node::File(body)).map(|()| size)
+    /// Adds a file of a plugin in Go. Only the limit of the whole archive bounds what this keeps.
+    fn add_go_file(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
+        let (size, body) =
+            read_if_go_file(&path, content).map_err(|e| archive::read_error(&e, &path))?;
+        self.insert(path, Node::File(body)).map(|()| size)
     }
 
     /// Adds a file that was not read, because it is too large or its content does not matter.
-    pub fn unread(&mut self, raw: &[u8], body: Body) -> Result<(), Fault> {
-        let path = self.admit(raw)?;
-        self.put(path, Node::File(body))
+    pub fn add_unread_file(&mut self, raw_path: &[u8], body: Body) -> Result<(), Fault> {
+        let path = self.count_and_normalize(raw_path)?;
+        self.insert(path, Node::File(body))
     }
 
-    fn admit(&mut self, raw: &[u8]) -> Result<String, Fault> {
-        self.entries += 1;
-        Self::room(self.entries)?;
-        path::clean(raw)
+    fn count_and_normalize(&mut self, raw_path: &[u8]) -> Result<String, Fault> {
+        self.entry_count += 1;
+        Self::check_entry_count(self.entry_count)?;
+        path::normalize(raw_path)
     }
 
-    fn room(entries: usize) -> Result<(), Fault> {
-        if entries <= MAX_ENTRIES {
+    fn check_entry_count(entry_count: usize) -> Result<(), Fault> {
+        if entry_count <= MAX_ENTRIES {
             return Ok(());
         }
         Err(refused(
@@ -210,37 +239,41 @@ impl Tree {
         ))
     }
 
-    fn put(&mut self, path: String, node: Node) -> Result<(), Fault> {
+    fn insert(&mut self, path: String, node: Node) -> Result<(), Fault> {
         if path.is_empty() {
             return Err(refused(
                 Code::PATH_INVALID,
                 "a file or link has an empty name",
             ));
         }
-        self.put_directories_above(&path)?;
-        Self::room(self.nodes.len() + 1)?;
+        self.insert_parents(&path)?;
+        Self::check_entry_count(self.nodes.len() + 1)?;
         match (self.nodes.get(&path), &node) {
             (None, _) => drop(self.nodes.insert(path, node)),
             (Some(Node::Directory), Node::Directory) => {}
-            _ => return Err(twice(&path)),
+            _ => return Err(duplicate_path_error(&path)),
         }
         Ok(())
     }
 
-    fn put_directories_above(&mut self, path: &str) -> Result<(), Fault> {
+    fn insert_parents(&mut self, path: &str) -> Result<(), Fault> {
         for (at, _) in path.match_indices('/') {
-            let above = &path[..at];
-            match self.nodes.get(above) {
+            let base_dir = &path[..at];
+            match self.nodes.get(base_dir) {
                 Some(Node::Directory) => {}
                 Some(Node::Link) => {
-                    let message = format!("{} is below the link {}", shown(path), shown(above));
+                    let message = format!(
+                        "{} is below the link {}",
+                        quote_name(path),
+                        quote_name(base_dir)
+                    );
                     return Err(refused(Code::LINK_NOT_ALLOWED, message));
                 }
-                Some(Node::File(_)) => return Err(twice(above)),
+                Some(Node::File(_)) => return Err(duplicate_path_error(base_dir)),
                 None => {
                     // Counted too: otherwise deep names would multiply the entries.
-                    Self::room(self.nodes.len() + 1)?;
-                    self.nodes.insert(above.to_owned(), Node::Directory);
+                    Self::check_entry_count(self.nodes.len() + 1)?;
+                    self.nodes.insert(base_dir.to_owned(), Node::Directory);
                 }
             }
         }
@@ -248,25 +281,40 @@ impl Tree {
     }
 }
 
-pub(super) fn twice(path: &str) -> Fault {
+/// Reads all of `content`, and returns its length. The first bytes decide whether it is kept.
+fn read_if_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
+    let mut bytes = Vec::new();
+    content.take(go::HEAD_LEN as u64).read_to_end(&mut bytes)?;
+    if !go::is_relevant_file(path, &bytes) {
+        let rest_len = io::copy(content, &mut io::sink())?;
+        return Ok((bytes.len() as u64 + rest_len, Body::Irrelevant));
+    }
+    content.read_to_end(&mut bytes)?;
+    Ok((bytes.len() as u64, Body::Kept(bytes)))
+}
+
+pub(super) fn duplicate_path_error(path: &str) -> Fault {
     refused(
         Code::DUPLICATE_PATH,
-        format!("{} occurs twice", shown(path)),
+        format!("{} occurs twice", quote_name(path)),
     )
 }
 
-pub(super) fn link_out(path: &str, target: &str) -> Fault {
+pub(super) fn escaping_link_error(path: &str, target: &str) -> Fault {
     let message = format!(
         "{} is a link to {}, outside of the plugin's sources",
-        shown(path),
-        shown(target)
+        quote_name(path),
+        quote_name(target)
     );
     refused(Code::LINK_NOT_ALLOWED, message)
 }
 
-pub(super) fn link_inside(path: &str) -> Fault {
+pub(super) fn link_in_plugin_error(path: &str) -> Fault {
     refused(
         Code::LINK_NOT_ALLOWED,
-        format!("{} is a link, which a plugin must not contain", shown(path)),
+        format!(
+            "{} is a link, which a plugin must not contain",
+            quote_name(path)
+        ),
     )
 }

@@ -2,6 +2,10 @@
 //!
 //! The list of entries at the end counts, and every local header must match it. Entries are counted and summed before
 //! the first one is unpacked, and must not overlap. All of them are unpacked, to find wrong checksums everywhere.
+//!
+//! ```text
+//! local header, data | local header, data | … | list of entries (central directory) | end record
+//! ```
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -10,20 +14,37 @@ use flate2::bufread::DeflateDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::archive::{corrupt, fill, too_large, truncated, unreadable};
-use super::error::{refused, shown};
+use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
+use super::error::{quote_name, refused};
 use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 
-const END: usize = 22;
-const CENTRAL: usize = 46;
-const LOCAL: usize = 30;
+// The lengths of the three kinds of records, without their names and comments.
+const END_RECORD_LEN: usize = 22;
+const LIST_ENTRY_LEN: usize = 46;
+const LOCAL_HEADER_LEN: usize = 30;
 /// The end record with the longest comment it can have.
-const MAX_END: u64 = END as u64 + 0xffff;
+const MAX_END: u64 = END_RECORD_LEN as u64 + 0xffff;
 /// Bytes of the list that each entry may have: a path, attributes and time stamps.
 const LIST_BYTES_EACH: usize = 512;
 /// Longest target of a link, in bytes; no path is longer.
 const MAX_TARGET: u64 = 4096;
+
+const FLAG_ENCRYPTED: u16 = 1;
+/// Sizes and checksum follow the data.
+const FLAG_STREAMED: u16 = 8;
+const METHOD_STORED: u16 = 0;
+const METHOD_DEFLATE: u16 = 8;
+const MADE_ON_UNIX: u8 = 3;
+/// In place of a size or offset: the real value is in a zip64 record.
+const ZIP64_MARKER: u64 = u32::MAX as u64;
+
+// The file type in a Unix mode.
+const TYPE_MASK: u32 = 0o170_000;
+const TYPE_UNSET: u32 = 0;
+const TYPE_DIRECTORY: u32 = 0o040_000;
+const TYPE_FILE: u32 = 0o100_000;
+const TYPE_SYMLINK: u32 = 0o120_000;
 
 struct Entry {
     name: Vec<u8>,
@@ -32,7 +53,7 @@ struct Entry {
     flags: u16,
     method: u16,
     crc: u32,
-    packed: u64,
+    compressed: u64,
     size: u64,
     offset: u64,
 }
@@ -40,30 +61,32 @@ struct Entry {
 pub(super) fn read<R: io::BufRead + Seek>(
     input: &mut R,
     tree: &mut Tree,
-    unpacked: &mut u64,
+    unpack_budget: &mut u64,
 ) -> Result<(), Fault> {
-    let failed = |e: io::Error| unreadable(&e, "");
-    let length = input.seek(SeekFrom::End(0)).map_err(failed)?;
-    let (list_at, entries) = list(input, length)?;
+    let to_fault = |e: io::Error| read_error(&e, "");
+    let length = input.seek(SeekFrom::End(0)).map_err(to_fault)?;
+    let (list_at, entries) = read_entry_list(input, length)?;
     let total = entries
         .iter()
         .try_fold(0u64, |sum, e| sum.checked_add(e.size))
         .unwrap_or(u64::MAX);
-    *unpacked = unpacked.checked_sub(total).ok_or_else(too_large)?;
+    *unpack_budget = unpack_budget.checked_sub(total).ok_or_else(too_large)?;
 
     // Sorted by position: an entry that begins before the end of the one before overlaps it.
     let mut entries = entries;
     entries.sort_by_key(|e| e.offset);
-    let mut free = 0;
+    let mut previous_end = 0;
     for entry in entries {
-        let name = shown(&String::from_utf8_lossy(&entry.name));
-        if entry.offset < free {
+        let name = quote_name(&String::from_utf8_lossy(&entry.name));
+        if entry.offset < previous_end {
             return Err(corrupt(format!("{name} overlaps another entry")));
         }
-        input.seek(SeekFrom::Start(entry.offset)).map_err(failed)?;
-        let data = entry.offset + local(input, &entry, &name)?;
-        free = data
-            .checked_add(entry.packed)
+        input
+            .seek(SeekFrom::Start(entry.offset))
+            .map_err(to_fault)?;
+        let data_offset = entry.offset + check_local_header(input, &entry, &name)?;
+        previous_end = data_offset
+            .checked_add(entry.compressed)
             .filter(|end| *end <= list_at)
             .ok_or_else(|| corrupt(format!("{name} overlaps the list of entries")))?;
         unpack(input, &entry, &name, tree)?;
@@ -71,48 +94,47 @@ pub(super) fn read<R: io::BufRead + Seek>(
     Ok(())
 }
 
-fn u16_at(b: &[u8], at: usize) -> u16 {
-    u16::from_le_bytes([b[at], b[at + 1]])
+fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-fn u32_at(b: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([b[at], b[at + 1], b[at + 2], b[at + 3]])
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-fn exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Fault> {
-    match fill(input, buffer).map_err(|e| unreadable(&e, ""))? {
+fn read_exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Fault> {
+    match fill(input, buffer).map_err(|e| read_error(&e, ""))? {
         n if n == buffer.len() => Ok(()),
         _ => Err(truncated(what)),
     }
 }
 
 /// Reads the list of entries; returns its position and the entries.
-fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), Fault> {
-    let failed = |e: io::Error| unreadable(&e, "");
+fn read_entry_list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), Fault> {
+    let to_fault = |e: io::Error| read_error(&e, "");
     let tail_at = length.saturating_sub(MAX_END);
-    input.seek(SeekFrom::Start(tail_at)).map_err(failed)?;
+    input.seek(SeekFrom::Start(tail_at)).map_err(to_fault)?;
     let mut tail = Vec::new();
-    input.take(MAX_END).read_to_end(&mut tail).map_err(failed)?;
+    input
+        .take(MAX_END)
+        .read_to_end(&mut tail)
+        .map_err(to_fault)?;
 
-    let fits = |at: usize| tail.len() - at == END + usize::from(u16_at(&tail, at + 20));
-    let marks: Vec<usize> = (0..(tail.len() + 1).saturating_sub(END))
-        .filter(|at| tail[*at..].starts_with(b"PK\x05\x06"))
-        .collect();
-    let Some(&at) = marks.iter().rev().find(|at| fits(**at)) else {
-        return Err(match marks.is_empty() {
-            true => truncated("its content (the list of entries at the end is missing)"),
-            false => corrupt("there is data after the end of the archive"),
-        });
-    };
+    let at = find_end_record(&tail)?;
 
     let end = &tail[at..];
+    let this_disk = u16_at(end, 4);
+    let list_disk = u16_at(end, 6);
+    let count_on_this_disk = usize::from(u16_at(end, 8));
     let count = usize::from(u16_at(end, 10));
     let size = u32_at(end, 12);
     let start = u32_at(end, 16);
-    if u16_at(end, 4) != 0 || u16_at(end, 6) != 0 || usize::from(u16_at(end, 8)) != count {
+
+    if this_disk != 0 || list_disk != 0 || count_on_this_disk != count {
         return Err(corrupt("the archive is one part of a split archive"));
     }
-    if count == 0xffff || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
+    let is_zip64 = count == 0xffff;
+    if is_zip64 || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
         return Err(refused(
             Code::TOO_MANY_ENTRIES,
             format!("more than {MAX_ENTRIES} entries"),
@@ -124,15 +146,15 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
 
     input
         .seek(SeekFrom::Start(u64::from(start)))
-        .map_err(failed)?;
+        .map_err(to_fault)?;
     let mut list = vec![0; size as usize];
-    exactly(input, &mut list, "the list of entries")?;
+    read_exactly(input, &mut list, "the list of entries")?;
     let mut rest = list.as_slice();
     let mut entries = Vec::new();
     for _ in 0..count {
-        let (entry, used) = central(rest)?;
+        let (entry, entry_len) = parse_list_entry(rest)?;
         entries.push(entry);
-        rest = &rest[used..];
+        rest = &rest[entry_len..];
     }
     if rest.is_empty() {
         Ok((u64::from(start), entries))
@@ -141,166 +163,178 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
     }
 }
 
-fn central(b: &[u8]) -> Result<(Entry, usize), Fault> {
+/// The offset of the end record: the last one whose comment ends exactly with the file.
+fn find_end_record(tail: &[u8]) -> Result<usize, Fault> {
+    let mut has_signature = false;
+    for (at, record) in tail.windows(END_RECORD_LEN).enumerate().rev() {
+        if record.starts_with(b"PK\x05\x06") {
+            has_signature = true;
+            let comment_len = usize::from(u16_at(record, 20));
+            if at + END_RECORD_LEN + comment_len == tail.len() {
+                return Ok(at);
+            }
+        }
+    }
+    if has_signature {
+        Err(corrupt("there is data after the end of the archive"))
+    } else {
+        Err(truncated(
+            "its content (the list of entries at the end is missing)",
+        ))
+    }
+}
+
+/// Parses the first entry of the list; also returns its length.
+fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
     let bad = || corrupt("the list of entries cannot be read");
-    if b.len() < CENTRAL || !b.starts_with(b"PK\x01\x02") {
+    if bytes.len() < LIST_ENTRY_LEN || !bytes.starts_with(b"PK\x01\x02") {
         return Err(bad());
     }
-    let name = usize::from(u16_at(b, 28));
-    let extra = usize::from(u16_at(b, 30));
-    let comment = usize::from(u16_at(b, 32));
-    let used = CENTRAL + name + extra + comment;
-    if b.len() < used {
+    let name_len = usize::from(u16_at(bytes, 28));
+    let extra_len = usize::from(u16_at(bytes, 30));
+    let comment_len = usize::from(u16_at(bytes, 32));
+    let entry_len = LIST_ENTRY_LEN + name_len + extra_len + comment_len;
+    if bytes.len() < entry_len {
         return Err(bad());
     }
     let entry = Entry {
-        name: b[CENTRAL..CENTRAL + name].to_vec(),
-        mode: if b[5] == 3 { u32_at(b, 38) >> 16 } else { 0 },
-        flags: u16_at(b, 8),
-        method: u16_at(b, 10),
-        crc: u32_at(b, 16),
-        packed: u32_at(b, 20).into(),
-        size: u32_at(b, 24).into(),
-        offset: u32_at(b, 42).into(),
+        name: bytes[LIST_ENTRY_LEN..LIST_ENTRY_LEN + name_len].to_vec(),
+        mode: if bytes[5] == MADE_ON_UNIX {
+            u32_at(bytes, 38) >> 16
+        } else {
+            0
+        },
+        flags: u16_at(bytes, 8),
+        method: u16_at(bytes, 10),
+        crc: u32_at(bytes, 16),
+        compressed: u32_at(bytes, 20).into(),
+        size: u32_at(bytes, 24).into(),
+        offset: u32_at(bytes, 42).into(),
     };
-    if [entry.packed, entry.size, entry.offset].contains(&u32::MAX.into()) {
+    if [entry.compressed, entry.size, entry.offset].contains(&ZIP64_MARKER) {
         return Err(refused(
             Code::ARCHIVE_TOO_LARGE,
             "the archive uses zip64, the format for more than 4 GiB",
         ));
     }
-    Ok((entry, used))
+    Ok((entry, entry_len))
 }
 
 /// Checks the header at the entry itself; returns its length.
-fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Fault> {
-    let mut b = [0; LOCAL];
-    exactly(input, &mut b, "a header")?;
-    let differs = || corrupt(format!("the two headers of {shown} differ"));
-    if !b.starts_with(b"PK\x03\x04")
-        || (u16_at(&b, 6) ^ entry.flags) & 1 != 0
-        || u16_at(&b, 8) != entry.method
-    {
-        return Err(differs());
+fn check_local_header(input: &mut dyn Read, entry: &Entry, name: &str) -> Result<u64, Fault> {
+    let mut bytes = [0; LOCAL_HEADER_LEN];
+    read_exactly(input, &mut bytes, "a header")?;
+    let flags = u16_at(&bytes, 6);
+    let method = u16_at(&bytes, 8);
+    let crc = u32_at(&bytes, 14);
+    let compressed = u64::from(u32_at(&bytes, 18));
+    let size = u64::from(u32_at(&bytes, 22));
+    let name_len = usize::from(u16_at(&bytes, 26));
+    let extra_len = usize::from(u16_at(&bytes, 28));
+
+    // Streaming writers put sizes and checksum behind the data, and zeros here. The zip64 marker
+    // comes from a writer that did not know yet whether it would need zip64.
+    let is_streamed = flags & FLAG_STREAMED != 0;
+    let is_placeholder = |size: u64| (is_streamed && size == 0) || size == ZIP64_MARKER;
+    let matches_list = bytes.starts_with(b"PK\x03\x04")
+        && flags & FLAG_ENCRYPTED == entry.flags & FLAG_ENCRYPTED
+        && method == entry.method
+        && (crc == entry.crc || (is_streamed && crc == 0))
+        && (compressed == entry.compressed || is_placeholder(compressed))
+        && (size == entry.size || is_placeholder(size));
+    let mismatch = || corrupt(format!("the two headers of {name} differ"));
+    if !matches_list {
+        return Err(mismatch());
     }
-    // Streaming writers put sizes and checksum behind the data, and zeros here. All ones come from a writer that did
-    // not know yet whether it would need zip64.
-    let streamed = u16_at(&b, 6) & 8 != 0;
-    for (at, value) in [
-        (14, u64::from(entry.crc)),
-        (18, entry.packed),
-        (22, entry.size),
-    ] {
-        let said = u64::from(u32_at(&b, at));
-        if said != value && !(streamed && said == 0) && !(at > 14 && said == u64::from(u32::MAX)) {
-            return Err(differs());
-        }
+
+    let mut name_and_extra = vec![0; name_len + extra_len];
+    read_exactly(input, &mut name_and_extra, "a header")?;
+    if name_and_extra[..name_len] != entry.name {
+        return Err(mismatch());
     }
-    let name = usize::from(u16_at(&b, 26));
-    let extra = u16_at(&b, 28);
-    let mut bytes = vec![0; name + usize::from(extra)];
-    exactly(input, &mut bytes, "a header")?;
-    if bytes[..name] != entry.name {
-        return Err(differs());
-    }
-    Ok((LOCAL + bytes.len()) as u64)
+    Ok((LOCAL_HEADER_LEN + name_and_extra.len()) as u64)
 }
 
 fn unpack<R: io::BufRead>(
     input: &mut R,
     entry: &Entry,
-    shown: &str,
+    name: &str,
     tree: &mut Tree,
 ) -> Result<(), Fault> {
-    if entry.flags & 1 != 0 {
+    if entry.flags & FLAG_ENCRYPTED != 0 {
         return Err(
-            Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
+            Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{name} is encrypted"))
                 .hint("pack it again without a password"),
         );
     }
 
-    const TYPE: u32 = 0o170_000;
-    let kind = entry.mode & TYPE;
-    let directory = entry.name.ends_with(b"/");
-    if entry.mode & 0o6000 != 0 && !directory {
+    let is_directory = entry.name.ends_with(b"/");
+    if entry.mode & SET_ID_BITS != 0 && !is_directory {
         return Err(refused(
             Code::MODE_NOT_ALLOWED,
-            format!("{shown} is set-user-id or set-group-id"),
+            format!("{name} is set-user-id or set-group-id"),
         ));
     }
-    match kind {
-        0o040_000 if directory => {}
-        0 | 0o100_000 => {}
-        0o120_000 if !directory && entry.size <= MAX_TARGET => {}
-        0o040_000 | 0o120_000 => {
-            return Err(corrupt(format!("{shown} has two contradicting types")));
+    match entry.mode & TYPE_MASK {
+        TYPE_DIRECTORY if is_directory => {}
+        TYPE_UNSET | TYPE_FILE => {}
+        TYPE_SYMLINK if !is_directory && entry.size <= MAX_TARGET => {}
+        TYPE_DIRECTORY | TYPE_SYMLINK => {
+            return Err(corrupt(format!("{name} has two contradicting types")));
         }
         _ => {
-            let message = format!("{shown} is neither a file nor a directory");
+            let message = format!("{name} is neither a file nor a directory");
             return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
 
-    if directory {
+    if is_directory {
         return match entry.size {
-            0 => tree.directory(&entry.name),
+            0 => tree.add_directory(&entry.name),
             _ => Err(corrupt(format!(
-                "{shown} has content, which a directory cannot have"
+                "{name} has content, which a directory cannot have"
             ))),
         };
     }
 
-    let mut packed = input.take(entry.packed);
+    let mut compressed = input.take(entry.compressed);
     let (read, crc) = match entry.method {
-        0 => content(&mut packed, entry, kind == 0o120_000, tree)?,
-        8 => content(
-            &mut DeflateDecoder::new(&mut packed),
-            entry,
-            kind == 0o120_000,
-            tree,
-        )?,
+        METHOD_STORED => read_content(&mut compressed, entry, tree)?,
+        METHOD_DEFLATE => read_content(&mut DeflateDecoder::new(&mut compressed), entry, tree)?,
         other => {
-            return Err(
-                corrupt(format!("{shown} is compressed with method {other}"))
-                    .hint("pack it again with the usual method, deflate"),
-            );
+            return Err(corrupt(format!("{name} is compressed with method {other}"))
+                .hint("pack it again with the usual method, deflate"));
         }
     };
 
-    if packed.limit() != 0 && read == entry.size && crc == entry.crc {
-        return Err(corrupt(format!(
-            "{shown} has extra bytes after its content"
-        )));
+    if compressed.limit() != 0 && read == entry.size && crc == entry.crc {
+        return Err(corrupt(format!("{name} has extra bytes after its content")));
     }
     if read < entry.size || crc != entry.crc {
-        return Err(corrupt(format!("{shown} has a wrong checksum or size")));
+        return Err(corrupt(format!("{name} has a wrong checksum or size")));
     }
     Ok(())
 }
 
-/// Reads one entry's content; more than the list promised is an error before it is kept.
-fn content(
-    input: &mut dyn Read,
-    entry: &Entry,
-    link: bool,
-    tree: &mut Tree,
-) -> Result<(u64, u32), Fault> {
-    let mut checked = CrcReader {
+/// Adds one entry to the tree, and returns its length and checksum. More data than the list declares
+/// is an error before it is kept.
+fn read_content(input: &mut dyn Read, entry: &Entry, tree: &mut Tree) -> Result<(u64, u32), Fault> {
+    let mut reader = CrcReader {
         inner: input,
         left: entry.size,
         crc: Crc::new(),
     };
-    let read = if link {
+    let read = if entry.mode & TYPE_MASK == TYPE_SYMLINK {
         let mut target = Vec::new();
-        checked
+        reader
             .read_to_end(&mut target)
-            .map_err(|e| unreadable(&e, ""))?;
-        tree.link(&entry.name, &target)?;
+            .map_err(|e| read_error(&e, ""))?;
+        tree.add_link(&entry.name, &target)?;
         target.len() as u64
     } else {
-        tree.file(&entry.name, entry.size, &mut checked)?
+        tree.add_file(&entry.name, entry.size, &mut reader)?
     };
-    Ok((read, checked.crc.sum()))
+    Ok((read, reader.crc.sum()))
 }
 
 struct CrcReader<'a> {

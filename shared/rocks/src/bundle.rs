@@ -23,7 +23,9 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     // LuaRocks looks for `USER/NAME` only in the directory of that user.
     let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
     for rock in &lock.rocks {
-        if let Some((user, bytes)) = rock.namespace.as_deref().zip(files.get(&rock.file)) {
+        if let Some(user) = &rock.namespace
+            && let Some(bytes) = files.get(&rock.file)
+        {
             namespaces
                 .entry(user)
                 .or_default()
@@ -31,10 +33,11 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
         }
     }
     add_manifests(&mut files)?;
-    for (user, mut own) in namespaces {
-        add_manifests(&mut own)?;
+    for (user, mut user_files) in namespaces {
+        add_manifests(&mut user_files)?;
         files.extend(
-            own.into_iter()
+            user_files
+                .into_iter()
                 .map(|(name, bytes)| (format!("manifests/{user}/{name}"), bytes)),
         );
     }
@@ -50,17 +53,16 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
         return Ok(tar);
     }
 
-    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    packed.write_all(&tar)?;
-    packed.finish()
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(&tar)?;
+    encoder.finish()
 }
 
 fn add_manifests(files: &mut Files) -> io::Result<()> {
     let mut manifest = Manifest::default();
-    files
-        .keys()
-        .filter_map(|file| RockFile::parse(file))
-        .for_each(|file| manifest.add(&file));
+    for rock_file in files.keys().filter_map(|name| RockFile::parse(name)) {
+        manifest.add(&rock_file);
+    }
     // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
     for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
         files.insert(name.into(), manifest.write(name)?);
@@ -81,19 +83,20 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
     };
 
     let mut files = Files::new();
-    let read = entries(input.take(MAX_UNPACKED), &mut files);
+    let result = read_entries(input.take(MAX_UNPACKED), &mut files);
     // A plugin's repository may have a lock too, but no manifest.
     let has_manifest = MANIFESTS.iter().any(|name| files.contains_key(*name));
     let has_rock = files.keys().any(|name| name.ends_with(".rock"));
-    match read {
+    match result {
         Ok(()) => Ok((files.contains_key(LOCK) && has_manifest).then_some(files)),
+        // What was read before the error shows whether this is a damaged bundle or another file.
         Err(error) if files.contains_key(LOCK) && has_rock => Err(error),
         Err(_) => Ok(None),
     }
 }
 
 /// Keeps only files at the top with the names of a server, so no name can lead out of a directory.
-fn entries(input: impl Read, files: &mut Files) -> io::Result<()> {
+fn read_entries(input: impl Read, files: &mut Files) -> io::Result<()> {
     for entry in tar::Archive::new(input).entries()? {
         let mut entry = entry?;
         let name = String::from_utf8_lossy(&entry.path_bytes())

@@ -1,4 +1,5 @@
-//! The lock: the files of one install with their digests, so that the next install gets the same bytes.
+//! The file `kctl.lock`: the downloads of one install with their digests, so that the next install
+//! gets the same bytes.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{RockFile, RockVersion, full_name, is_name};
 
 const FORMAT: u32 = 1;
-const HEAD: &str = "# Written by kctl. Delete this file to resolve the versions again.\n";
+const HEADER_COMMENT: &str = "# Written by kctl. Delete this file to resolve the versions again.\n";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
@@ -82,20 +83,19 @@ impl LockedRock {
 
     /// The files that can stand for the rock, each with its digest.
     pub fn files(&self) -> impl Iterator<Item = (RockFile, Digest)> {
-        let packed = self.source.as_ref().map(|source| {
-            (
-                RockFile {
-                    name: self.name.clone(),
-                    version: self.version.clone(),
-                    arch: "src".into(),
-                },
-                source.rock_sha256,
-            )
-        });
-        RockFile::parse(&self.file)
-            .map(|file| (file, self.sha256))
-            .into_iter()
-            .chain(packed)
+        let mut files = Vec::new();
+        if let Some(server_file) = RockFile::parse(&self.file) {
+            files.push((server_file, self.sha256));
+        }
+        if let Some(source) = &self.source {
+            let source_rock = RockFile {
+                name: self.name.clone(),
+                version: self.version.clone(),
+                arch: "src".into(),
+            };
+            files.push((source_rock, source.rock_sha256));
+        }
+        files.into_iter()
     }
 }
 
@@ -132,8 +132,12 @@ impl Lock {
         Ok(lock)
     }
 
+    // RENAME: to_toml
     pub fn text(&self) -> String {
-        format!("{HEAD}{}", toml::to_string(self).unwrap_or_default())
+        format!(
+            "{HEADER_COMMENT}{}",
+            toml::to_string(self).unwrap_or_default()
+        )
     }
 
     pub fn rock(&self, name: &str) -> Option<&LockedRock> {

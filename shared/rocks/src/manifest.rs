@@ -20,7 +20,8 @@ pub const MANIFESTS: [&str; 4] = [
 /// Bytes of a manifest, packed or unpacked. That of the public server has about 5 MiB.
 pub const MAX_MANIFEST: u64 = 64 << 20;
 /// The kinds of files that need no compiler, the most convenient first.
-const PORTABLE: [&str; 3] = ["all", "src", "rockspec"];
+const PORTABLE_ARCHS: [&str; 3] = ["all", "src", "rockspec"];
+const MAX_SUGGESTIONS: usize = 3;
 
 /// One file on a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +50,9 @@ impl RockFile {
     }
 
     /// The files that a server may have of a version that its manifest does not list.
+    // RENAME: possible_files
     pub fn guesses(name: &str, version: &RockVersion) -> [Self; 3] {
-        PORTABLE.map(|arch| Self {
+        PORTABLE_ARCHS.map(|arch| Self {
             name: name.into(),
             version: version.clone(),
             arch: arch.into(),
@@ -74,9 +76,10 @@ impl fmt::Display for RockFile {
             version,
             arch,
         } = self;
-        match self.is_rockspec() {
-            true => write!(f, "{name}-{version}.rockspec"),
-            false => write!(f, "{name}-{version}.{arch}.rock"),
+        if self.is_rockspec() {
+            write!(f, "{name}-{version}.rockspec")
+        } else {
+            write!(f, "{name}-{version}.{arch}.rock")
         }
     }
 }
@@ -101,13 +104,13 @@ impl Manifest {
 
     fn from_lua(bytes: &[u8]) -> Result<Self, String> {
         let mut manifest = Self::default();
-        let assigned = visit_strings(bytes, |keys, arch| {
+        let globals = visit_strings(bytes, |keys, arch| {
             if let ["repository", name, version, _, "arch"] = keys {
                 manifest.insert(name, version, arch);
             }
         });
-        let assigned = assigned.map_err(|line| format!("line {line} is not part of a manifest"))?;
-        if assigned.iter().any(|name| name == "repository") {
+        let globals = globals.map_err(|line| format!("line {line} is not part of a manifest"))?;
+        if globals.iter().any(|name| name == "repository") {
             Ok(manifest)
         } else {
             Err("it has no repository".into())
@@ -165,7 +168,9 @@ impl Manifest {
             let Some(version) = RockVersion::parse(version) else {
                 continue;
             };
-            let portable = PORTABLE.into_iter().filter(|arch| archs.contains(*arch));
+            let portable = PORTABLE_ARCHS
+                .into_iter()
+                .filter(|arch| archs.contains(*arch));
             let native = archs
                 .iter()
                 .map(String::as_str)
@@ -182,25 +187,33 @@ impl Manifest {
     }
 
     /// Names that the user may have meant, the most likely first.
+    // RENAME: suggest_names
     pub fn near<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
-        fn bare(name: &str) -> &str {
+        fn strip_kong_prefix(name: &str) -> &str {
             name.strip_prefix("kong-plugin-")
                 .or_else(|| name.strip_prefix("kong-"))
                 .unwrap_or(name)
         }
 
-        let wanted = bare(wanted);
-        let most = (wanted.len() / 4).clamp(1, 3);
-        let similar = names.filter(|name| bare(name).len().abs_diff(wanted.len()) <= most);
-        let ranked = similar.map(|name| {
-            (
-                strsim::damerau_levenshtein(bare(name), wanted),
-                !name.starts_with("kong-plugin-"),
-                name,
-            )
-        });
-        let ranked: BTreeSet<_> = ranked.filter(|(mistakes, ..)| *mistakes <= most).collect();
-        ranked.into_iter().take(3).map(|(.., name)| name).collect()
+        let wanted = strip_kong_prefix(wanted);
+        let max_typos = (wanted.len() / 4).clamp(1, 3);
+
+        // Sorted by typos; among equals, plugins come before other rocks.
+        let mut ranking = BTreeSet::new();
+        for name in
+            names.filter(|name| strip_kong_prefix(name).len().abs_diff(wanted.len()) <= max_typos)
+        {
+            let typos = strsim::damerau_levenshtein(strip_kong_prefix(name), wanted);
+            if typos <= max_typos {
+                let is_other_rock = !name.starts_with("kong-plugin-");
+                ranking.insert((typos, is_other_rock, name));
+            }
+        }
+        ranking
+            .into_iter()
+            .take(MAX_SUGGESTIONS)
+            .map(|(.., name)| name)
+            .collect()
     }
 
     /// The manifest in the format that its file name, one of [`MANIFESTS`], calls for.

@@ -8,11 +8,12 @@ use crate::{Requirement, RockVersion, split_name};
 
 /// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a version that varies with
 /// the day of Kong's build.
-const KONG: &str = include_str!("provided/kong.txt");
+const KONG_TABLE: &str = include_str!("provided/kong.txt");
 /// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
-const OPENRESTY: &str = include_str!("provided/openresty.txt");
-/// The first and last version of the tables.
-const KNOWN: [(u16, u16); 2] = [(2, 8), (3, 9)];
+const OPENRESTY_TABLE: &str = include_str!("provided/openresty.txt");
+/// The first and the last version of Kong in the tables.
+const OLDEST_KNOWN: (u16, u16) = (2, 8);
+const NEWEST_KNOWN: (u16, u16) = (3, 9);
 /// Kong's forks, and the rocks whose modules they have.
 const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lapis")];
 
@@ -34,18 +35,19 @@ pub struct Provider {
     pub version: Option<RockVersion>,
 }
 
+/// The rocks that need no download, each with its providers.
 #[derive(Clone, Debug, Default)]
 pub struct Provided {
     rocks: BTreeMap<String, Vec<Provider>>,
     /// Rocks that only some of the Kongs ship, each with a Kong that lacks it.
-    partial: BTreeMap<String, String>,
+    missing_from: BTreeMap<String, String>,
     /// The user of each rock that is known to come from a namespace.
     namespaces: BTreeMap<String, String>,
 }
 
 impl KongRocks {
-    fn minor(&self) -> (u16, u16) {
-        kong_line(&self.version).unwrap_or(KNOWN[1])
+    fn major_minor(&self) -> (u16, u16) {
+        kong_line(&self.version).unwrap_or(NEWEST_KNOWN)
     }
 
     /// Whether the versions are those of another Kong, the nearest one that kctl knows.
@@ -54,22 +56,22 @@ impl KongRocks {
     }
 
     fn is_known(&self) -> bool {
-        (KNOWN[0]..=KNOWN[1]).contains(&self.minor())
+        (OLDEST_KNOWN..=NEWEST_KNOWN).contains(&self.major_minor())
     }
 
     fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
-        let kong = self.minor().max(KNOWN[0]);
+        let kong = self.major_minor().max(OLDEST_KNOWN);
         // A tree may lack the indirect dependencies in its manifest, so the table of a known version counts too.
         let mut rocks = BTreeMap::new();
         if self.reported.is_empty() || self.is_known() {
-            rocks.extend(table(KONG, kong));
+            rocks.extend(look_up_rocks(KONG_TABLE, kong));
         }
         rocks.extend(
             self.reported
                 .iter()
                 .map(|(name, version)| (name.to_lowercase(), RockVersion::parse(version))),
         );
-        rocks.extend(table(OPENRESTY, kong));
+        rocks.extend(look_up_rocks(OPENRESTY_TABLE, kong));
         for (fork, original) in FORKS {
             if let Some(version) = rocks.get(fork).cloned() {
                 rocks.insert(original.into(), version);
@@ -83,7 +85,11 @@ impl KongRocks {
     }
 }
 
-fn table(text: &str, kong: (u16, u16)) -> impl Iterator<Item = (String, Option<RockVersion>)> {
+/// The rocks that a table lists for this version of Kong.
+fn look_up_rocks(
+    text: &str,
+    kong: (u16, u16),
+) -> impl Iterator<Item = (String, Option<RockVersion>)> {
     text.lines().filter_map(move |line| {
         let (name, changes) = line.split_once(' ')?;
         let mut changes = changes
@@ -97,14 +103,15 @@ fn table(text: &str, kong: (u16, u16)) -> impl Iterator<Item = (String, Option<R
 
 impl Provided {
     /// What these Kongs ship. A requirement has to hold on each of them.
+    // RENAME: from_kongs
     pub fn by(kongs: &[KongRocks]) -> Self {
-        let all: Vec<_> = kongs
+        let rocks_by_kong: Vec<_> = kongs
             .iter()
             .map(|kong| (format!("Kong {}", kong.version), kong.rocks()))
             .collect();
 
         let mut provided = Self::default();
-        for (label, rocks) in &all {
+        for (label, rocks) in &rocks_by_kong {
             for (name, version) in rocks {
                 let provider = Provider {
                     label: label.clone(),
@@ -115,9 +122,13 @@ impl Provided {
                     .entry(name.clone())
                     .or_default()
                     .push(provider);
-                if let Some((lacking, _)) = all.iter().find(|(_, rocks)| !rocks.contains_key(name))
+                if let Some((kong_without_it, _)) = rocks_by_kong
+                    .iter()
+                    .find(|(_, rocks)| !rocks.contains_key(name))
                 {
-                    provided.partial.insert(name.clone(), lacking.clone());
+                    provided
+                        .missing_from
+                        .insert(name.clone(), kong_without_it.clone());
                 }
             }
         }
@@ -131,7 +142,7 @@ impl Provided {
             Some(user) => self.namespaces.insert(name.to_owned(), user.to_owned()),
             None => self.namespaces.remove(name),
         };
-        self.partial.remove(name);
+        self.missing_from.remove(name);
         self.rocks.insert(name.to_owned(), vec![provider]);
     }
 
@@ -152,16 +163,20 @@ impl Provided {
     }
 
     /// Why a provided rock does not satisfy the requirement.
+    // RENAME: find_conflict
     pub fn objection(&self, requirement: &Requirement) -> Option<String> {
         let name = &requirement.name;
         let providers = self.providers(name);
-        if let (Some(lacking), Some(having)) = (self.partial.get(name), providers.first()) {
+        if let (Some(kong_without_it), Some(provider)) =
+            (self.missing_from.get(name), providers.first())
+        {
             return Some(format!(
-                "{} has its own {name}, and {lacking} has none",
-                having.label
+                "{} has its own {name}, and {kong_without_it} has none",
+                provider.label
             ));
         }
-        if let Some((user, provider)) = self.namespaces.get(name).zip(providers.first())
+        if let Some(user) = self.namespaces.get(name)
+            && let Some(provider) = providers.first()
             && requirement
                 .namespace
                 .as_ref()

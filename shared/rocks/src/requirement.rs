@@ -38,11 +38,13 @@ const OPERATORS: [(&str, Operator); 10] = [
     ("~>", Operator::StartsWith),
 ];
 
+const MAX_NAME_LEN: usize = 128;
+
 /// Whether a rock can have this name. Such a name is safe in a path and in a URL.
 pub fn is_name(text: &str) -> bool {
-    text.len() <= 128
+    text.len() <= MAX_NAME_LEN
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.chars().all(is_in_word)
+        && text.chars().all(is_name_char)
 }
 
 /// Whether the text is `NAME` or `USER/NAME`.
@@ -61,12 +63,12 @@ pub fn full_name(namespace: Option<&str>, name: &str) -> String {
     namespace.map_or_else(|| name.to_owned(), |user| format!("{user}/{name}"))
 }
 
-fn is_in_word(c: char) -> bool {
+fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
 }
 
 /// Splits the text after its leading characters of one class.
-fn leading(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
+fn split_while(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
     text.split_at(text.find(|c| !class(c)).unwrap_or(text.len()))
 }
 
@@ -91,16 +93,19 @@ impl Requirement {
 
     /// Parses `lua-resty-http >= 0.11, < 1`. `None` if LuaRocks rejects the text.
     pub fn parse(text: &str) -> Option<Self> {
-        let (name, rest) = leading(text.trim(), |c| is_in_word(c) || c == '/');
-        let mut requirement = Self::any(Some(name).filter(|name| is_full_name(name))?);
+        let (name, rest) = split_while(text.trim(), |c| is_name_char(c) || c == '/');
+        if !is_full_name(name) {
+            return None;
+        }
+        let mut requirement = Self::any(name);
 
         let mut rest = rest.trim_start();
         while !rest.is_empty() {
             // `@` forbids an upgrade of an installed rock, which kctl never does.
-            let (sign, after) = leading(rest.strip_prefix('@').unwrap_or(rest), |c| {
+            let (sign, after) = split_while(rest.strip_prefix('@').unwrap_or(rest), |c| {
                 "<>=~!".contains(c)
             });
-            let (version, after) = leading(after.trim_start(), is_in_word);
+            let (version, after) = split_while(after.trim_start(), is_name_char);
             let (_, operator) = OPERATORS.iter().find(|(known, _)| *known == sign)?;
             requirement
                 .constraints
@@ -115,6 +120,7 @@ impl Requirement {
     }
 
     /// Whether a version of the rock `NAME` or `USER/NAME` can satisfy the requirement.
+    // RENAME: matches_name
     pub fn accepts(&self, rock: &str) -> bool {
         let (user, name) = split_name(rock);
         name == self.name && (self.namespace.is_none() || self.namespace.as_deref() == user)
@@ -148,13 +154,13 @@ impl Requirement {
     }
 
     /// Whether kctl may choose this version: it matches, and is no development version unless the constraints name one.
+    // RENAME: can_select
     pub fn admits(&self, version: &RockVersion) -> bool {
-        let names_one = || {
-            self.constraints
-                .iter()
-                .any(|(_, bound)| bound.is_development())
-        };
-        self.matches(version) && (!version.is_development() || names_one())
+        let asks_for_development = self
+            .constraints
+            .iter()
+            .any(|(_, bound)| bound.is_development());
+        self.matches(version) && (!version.is_development() || asks_for_development)
     }
 }
 

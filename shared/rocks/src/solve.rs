@@ -4,6 +4,10 @@
 //! [`solve`] does no input or output: it returns what it needs to know next, and the caller fetches that and calls it again.
 //!
 //! `NAME` and `USER/NAME` have the same modules, so they are one package, with the versions of both.
+//!
+//! PubGrub needs ordered versions and ranges, but the constraints of LuaRocks form no intervals.
+//! So PubGrub sees a version as its *rank*: its index among the candidates of its name, the
+//! preferred one first. A constraint becomes a set of ranks.
 
 mod explain;
 
@@ -18,7 +22,7 @@ use pubgrub::{
 use crate::{Provided, Requirement, RockVersion, split_name};
 
 /// The package that depends on all roots. No rock has an empty name.
-const COMMAND: &str = "";
+const ROOT_PACKAGE: &str = "";
 
 /// A plugin of the command.
 #[derive(Clone, Debug)]
@@ -62,19 +66,21 @@ pub struct Solution {
     pub needed: Vec<BTreeMap<String, String>>,
 }
 
+/// Returns a solution, or the rock that the caller must fetch before it calls again.
+///
 /// # Errors
 /// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if one of them has no version.
 pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
     let problem = Problem::new(roots, known);
-    match pubgrub::resolve(&problem, COMMAND.to_owned(), 0_usize) {
+    match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), 0_usize) {
         Ok(chosen) => {
-            let rocks = chosen.into_iter().filter(|(name, _)| name != COMMAND);
+            let rocks = chosen.into_iter().filter(|(name, _)| name != ROOT_PACKAGE);
             let chosen: BTreeMap<String, Candidate<'_>> = rocks
                 .map(|(name, rank)| (name.clone(), problem.versions(&name)[rank]))
                 .collect();
             let needed = roots
                 .iter()
-                .map(|root| problem.chains(root, &chosen))
+                .map(|root| problem.dependency_chains(root, &chosen))
                 .collect();
             let versions = chosen
                 .values()
@@ -82,7 +88,8 @@ pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
                 .collect();
             Ok(Step::Done(Solution { versions, needed }))
         }
-        Err(PubGrubError::NoSolution(proof)) => Err(explain::conflict(&problem, &proof)),
+        Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
+        // This provider's only error is a request for more data.
         Err(
             PubGrubError::ErrorRetrievingDependencies { source, .. }
             | PubGrubError::ErrorChoosingVersion { source, .. }
@@ -94,8 +101,7 @@ pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
 /// `NAME` or `USER/NAME`, and a version of that rock.
 type Candidate<'a> = (&'a str, &'a RockVersion);
 
-/// The solver's version of a rock is its rank among the candidates of its name: the constraints of LuaRocks are no intervals of
-/// any order.
+/// The input of [`solve`] in PubGrub's terms.
 struct Problem<'a> {
     roots: &'a [Root],
     known: &'a Knowledge,
@@ -110,9 +116,9 @@ impl<'a> Problem<'a> {
             of_name.extend(versions.iter().map(|version| (rock.as_str(), version)));
         }
         // A requirement without a user prefers the rock of the main manifest.
-        candidates
-            .values_mut()
-            .for_each(|all| all.sort_by_key(|(rock, _)| rock.contains('/')));
+        for of_name in candidates.values_mut() {
+            of_name.sort_by_key(|(rock, _)| rock.contains('/'));
+        }
         Self {
             roots,
             known,
@@ -131,25 +137,36 @@ impl<'a> Problem<'a> {
         self.known.rocks.get(&(rock.to_owned(), version.clone()))
     }
 
-    /// The ranks of the versions that a requirement admits. A development version that a root or a lock has chosen counts like a
-    /// release.
+    /// The ranks of the versions that may be chosen for a requirement.
     fn ranks(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
-        let admits = move |version: &RockVersion| {
-            let mut of_roots = self.roots.iter().flat_map(|root| &root.requirements);
-            requirement.admits(version)
-                || requirement.matches(version)
-                    && (self.known.locked.contains(&requirement.name)
-                        || of_roots
-                            .any(|other| other.name == requirement.name && other.admits(version)))
-        };
-        let versions = self.versions(&requirement.name).iter().enumerate();
-        versions
-            .filter(move |(_, (rock, version))| requirement.accepts(rock) && admits(version))
+        self.versions(&requirement.name)
+            .iter()
+            .enumerate()
+            .filter(move |(_, (rock, version))| {
+                requirement.accepts(rock) && self.is_allowed(requirement, version)
+            })
             .map(|(rank, _)| rank)
     }
 
-    /// Walks the solution breadth first, so each chain is a shortest one.
-    fn chains(
+    /// A development version that a root or a lock has chosen counts like a release.
+    fn is_allowed(&self, requirement: &Requirement, version: &RockVersion) -> bool {
+        if !requirement.matches(version) {
+            return false;
+        }
+        requirement.admits(version)
+            || self.known.locked.contains(&requirement.name)
+            || self
+                .root_requirements()
+                .any(|root| root.name == requirement.name && root.admits(version))
+    }
+
+    fn root_requirements(&self) -> impl Iterator<Item = &'a Requirement> {
+        self.roots.iter().flat_map(|root| &root.requirements)
+    }
+
+    /// For each rock that `root` needs, a chain such as `plugin → a 1.0 → b 2.0`. The walk is breadth
+    /// first, so each chain is a shortest one.
+    fn dependency_chains(
         &self,
         root: &Root,
         chosen: &BTreeMap<String, Candidate<'_>>,
@@ -191,16 +208,15 @@ impl DependencyProvider for Problem<'_> {
         ranks: &Ranges<usize>,
         _: &PackageResolutionStatistics,
     ) -> Self::Priority {
-        Reverse((
-            (0..self.versions(name).len())
-                .filter(|rank| ranks.contains(rank))
-                .count(),
-            name.clone(),
-        ))
+        // The rock with the fewest possible versions is decided first.
+        let choices = (0..self.versions(name).len())
+            .filter(|rank| ranks.contains(rank))
+            .count();
+        Reverse((choices, name.clone()))
     }
 
     fn choose_version(&self, name: &String, ranks: &Ranges<usize>) -> Result<Option<usize>, Need> {
-        let count = if name == COMMAND {
+        let count = if name == ROOT_PACKAGE {
             1
         } else {
             self.versions(name).len()
@@ -217,11 +233,8 @@ impl DependencyProvider for Problem<'_> {
             Dependencies::Unavailable("unusable");
 
         let requirements: Vec<&Requirement> = match self.versions(name).get(*rank) {
-            None => self
-                .roots
-                .iter()
-                .flat_map(|root| &root.requirements)
-                .collect(),
+            // Only the root package has no candidates.
+            None => self.root_requirements().collect(),
             Some(&(rock, version)) => match self.requirements((rock, version)) {
                 None => {
                     return Err(Need {
@@ -240,31 +253,33 @@ impl DependencyProvider for Problem<'_> {
             return Ok(UNUSABLE);
         }
 
-        let mut admitted: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
+        // Several requirements for one rock must all hold.
+        let mut allowed_ranks: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
         for requirement in requirements
             .into_iter()
             .filter(|requirement| !self.known.provided.has(requirement))
         {
             let ranks: BTreeSet<usize> = self.ranks(requirement).collect();
-            admitted
+            allowed_ranks
                 .entry(requirement.name.clone())
                 .and_modify(|all| *all = &*all & &ranks)
                 .or_insert(ranks);
         }
-        if admitted.values().any(BTreeSet::is_empty) {
+        if allowed_ranks.values().any(BTreeSet::is_empty) {
             return Ok(UNUSABLE);
         }
 
-        let set = |ranks: BTreeSet<usize>| {
-            ranks.into_iter().fold(Ranges::empty(), |set, rank| {
-                set.union(&Ranges::singleton(rank))
-            })
-        };
         Ok(Dependencies::Available(
-            admitted
+            allowed_ranks
                 .into_iter()
-                .map(|(name, ranks)| (name, set(ranks)))
+                .map(|(name, ranks)| (name, to_ranges(ranks)))
                 .collect(),
         ))
     }
+}
+
+fn to_ranges(ranks: BTreeSet<usize>) -> Ranges<usize> {
+    ranks.into_iter().fold(Ranges::empty(), |ranges, rank| {
+        ranges.union(&Ranges::singleton(rank))
+    })
 }

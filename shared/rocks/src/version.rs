@@ -1,14 +1,19 @@
 //! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another: [`kctl_shared::version`].
+//!
+//! Like LuaRocks, this turns each part of a version into a float, and compares the floats. Words
+//! get weights: `1.0rc2` has a negative third part, so it comes before `1.0`.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 /// Words that name a branch. They are newer than every number.
 const BRANCHES: [(&str, f64); 3] = [("dev", 1.2e8), ("scm", 1.1e8), ("cvs", 1e8)];
+/// Words that mark a pre-release. They are older than every number.
 const PRE_RELEASES: [(&str, f64); 4] =
     [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
 /// A number after a word, as in `rc2`, is this much smaller than the word.
-const AFTER_WORD: f64 = 1e5;
+const NUMBER_AFTER_WORD_DIVISOR: f64 = 1e5;
+const MAX_LEN: usize = 64;
 
 /// A version such as `1.2.0`, with or without a revision (`1.2.0-1`).
 ///
@@ -24,47 +29,20 @@ pub struct RockVersion {
 impl RockVersion {
     /// `None` unless the text is letters and digits, separated by `.`, `-` and `_`.
     pub fn parse(text: &str) -> Option<Self> {
-        let is_separator = |c: char| matches!(c, '.' | '-' | '_');
         let is_plain = text
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || is_separator(c));
-        if !is_plain || text.len() > 64 || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        if !is_plain
+            || text.len() > MAX_LEN
+            || !text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        {
             return None;
         }
-        let revised = text
-            .rsplit_once('-')
-            .and_then(|(main, revision)| Some((main, revision.parse().ok()?)));
-        let (mut rest, revision) =
-            revised.map_or((text, None), |(main, revision)| (main, Some(revision)));
 
-        // A word does not end its part: the next number is added to it, and the next word replaces it.
-        let mut parts = Vec::new();
-        let mut word = None;
-        while let Some(first) = rest.chars().next() {
-            let is_same_kind =
-                |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();
-            let (token, after) =
-                rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
-            if first.is_ascii_digit() {
-                let number: f64 = token.parse().ok()?;
-                parts.push(
-                    word.take()
-                        .map_or(number, |word| word + number / AFTER_WORD),
-                );
-            } else {
-                let known = BRANCHES
-                    .iter()
-                    .chain(&PRE_RELEASES)
-                    .find(|(name, _)| *name == token);
-                word =
-                    Some(known.map_or(f64::from(u32::from(first)) / 1000.0, |(_, value)| *value));
-            }
-            rest = after.trim_start_matches(is_separator);
-        }
-        parts.extend(word);
+        let (main, revision) = split_revision(text);
         Some(Self {
             text: text.to_owned(),
-            parts,
+            parts: parse_parts(main)?,
             revision,
         })
     }
@@ -134,6 +112,54 @@ impl RockVersion {
         all.map(|n| self.part(n).total_cmp(&other.part(n)))
             .find(|o| o.is_ne())
             .unwrap_or(Ordering::Equal)
+    }
+}
+
+fn is_separator(c: char) -> bool {
+    matches!(c, '.' | '-' | '_')
+}
+
+fn split_revision(text: &str) -> (&str, Option<u64>) {
+    if let Some((main, revision)) = text.rsplit_once('-')
+        && let Ok(revision) = revision.parse()
+    {
+        return (main, Some(revision));
+    }
+    (text, None)
+}
+
+fn parse_parts(mut rest: &str) -> Option<Vec<f64>> {
+    let mut parts = Vec::new();
+    // A word does not end its part: the next number is added to it, and the next word replaces it.
+    let mut pending_weight = None;
+    while let Some(first) = rest.chars().next() {
+        let is_same_kind =
+            |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();
+        let (token, after) = rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
+        if first.is_ascii_digit() {
+            let number: f64 = token.parse().ok()?;
+            parts.push(match pending_weight.take() {
+                Some(weight) => weight + number / NUMBER_AFTER_WORD_DIVISOR,
+                None => number,
+            });
+        } else {
+            pending_weight = Some(word_weight(token, first));
+        }
+        rest = after.trim_start_matches(is_separator);
+    }
+    parts.extend(pending_weight);
+    Some(parts)
+}
+
+/// LuaRocks orders an unknown word by its first letter, between the numbers 0 and 1.
+fn word_weight(word: &str, first_letter: char) -> f64 {
+    match BRANCHES
+        .iter()
+        .chain(&PRE_RELEASES)
+        .find(|(name, _)| *name == word)
+    {
+        Some((_, weight)) => *weight,
+        None => f64::from(u32::from(first_letter)) / 1000.0,
     }
 }
 

@@ -1,12 +1,13 @@
-//! Modules beside a plugin must not replace those of Kong unless the user allows it.
+//! Detects extra modules that would *shadow* one of Kong's: Lua would load the plugin's copy for
+//! all code in that Kong. This is an error unless the user allows it.
 //!
 //! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every Kong in use has are Kong's.
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::super::KnownKong;
-use super::super::error::shown;
+use crate::KnownKong;
+use crate::error::quote_name;
 
 /// The oldest version that is still in use, and the newest.
 const IN_USE: [(u16, u16); 2] = [(2, 8), KnownKong::NEWEST];
@@ -18,18 +19,22 @@ pub fn module_name(path: &str) -> String {
 }
 
 /// Whether all of `kongs` have the module, so that a plugin needs no copy of it.
-pub(crate) fn is_on_all(path: &str, kongs: &[KnownKong]) -> bool {
+pub(crate) fn is_in_every_kong(path: &str, kongs: &[KnownKong]) -> bool {
     let module = module_name(path);
-    let in_use = IN_USE.map(KnownKong::of_line);
-    if kongs.is_empty() { &in_use } else { kongs }
-        .iter()
-        .all(|kong| kong.has(&module))
+    let default_kongs = IN_USE.map(KnownKong::of_line);
+    let kongs = if kongs.is_empty() {
+        &default_kongs
+    } else {
+        kongs
+    };
+    kongs.iter().all(|kong| kong.has(&module))
 }
 
 /// The Kong whose module the file would replace, for people; `None` if it replaces none.
+// RENAME: find_shadowed_kong
 pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
     if kongs.is_empty() {
-        return is_on_all(path, kongs).then(|| "Kong".to_owned());
+        return is_in_every_kong(path, kongs).then(|| "Kong".to_owned());
     }
     let module = module_name(path);
     kongs
@@ -40,6 +45,7 @@ pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
 
 /// # Errors
 /// `MODULE_SHADOWS` for the first path that would replace a module of one of `kongs`.
+// RENAME: ensure_no_shadows
 pub fn refuse_shadows<'a>(
     paths: impl IntoIterator<Item = &'a str>,
     kongs: &[KnownKong],
@@ -53,7 +59,7 @@ pub fn refuse_shadows<'a>(
     let message = format!(
         "{owner} has the module {}, and all code in it would load {} instead",
         module_name(path),
-        shown(path)
+        quote_name(path)
     );
     Err(Fault::new(Code::MODULE_SHADOWS, message)
         .hint("leave it out, or add --allow-shadow to replace Kong's module"))
@@ -64,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_module_of_a_kong_is_shadowed() {
+    fn only_an_exact_module_name_shadows() {
         for path in [
             "kong.lua",
             "kong/db/init.lua",
@@ -96,7 +102,7 @@ mod tests {
             Some("Kong 3.3")
         );
         assert_eq!(shadows("resty/mlcache.lua", &group[1..]), None);
-        assert!(!is_on_all("resty/mlcache.lua", &group));
-        assert!(is_on_all("resty/mlcache.lua", &group[..1]));
+        assert!(!is_in_every_kong("resty/mlcache.lua", &group));
+        assert!(is_in_every_kong("resty/mlcache.lua", &group[..1]));
     }
 }

@@ -15,11 +15,13 @@ use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 
 use crate::Package;
-use crate::error::shown;
+use crate::error::quote_name;
 use crate::limits::MAX_FILE_BYTES;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for the rest of the output after the process has ended.
+const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 /// The user and group `nobody`.
 const NOBODY: (u32, u32) = (65_534, 65_534);
 
@@ -37,24 +39,16 @@ impl Dump {
     /// # Errors
     /// What is wrong, as a sentence without its subject.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
-        let mut all: Value =
+        let mut json: Value =
             serde_json::from_slice(text).map_err(|error| format!("is not JSON ({error})"))?;
-        let is_whole = |plugin: &Value| {
-            plugin["Name"].is_string()
-                && plugin["Priority"].is_number()
-                && plugin["Schema"].is_object()
-        };
-        if !all["Plugins"]
-            .as_array()
-            .is_some_and(|plugins| matches!(&plugins[..], [one] if is_whole(one)))
-        {
+        if !describes_one_plugin(&json) {
             return Err("does not describe one plugin in the way of go-pdk 0.7 and later".into());
         }
 
-        all.as_object_mut()
+        json.as_object_mut()
             .and_then(|keys| keys.remove("SocketPath"));
-        all.sort_all_objects();
-        Ok(Self(all))
+        json.sort_all_objects();
+        Ok(Self(json))
     }
 
     /// Runs `executable -dump` with only these variables, and never as root: root runs it as `user`, or else as `nobody`.
@@ -67,45 +61,35 @@ impl Dump {
         variables: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
         let deadline = Instant::now() + TIME_LIMIT;
-        let mut child = loop {
-            match spawn(executable, user, variables) {
-                // Another thread's child may hold the file that was just written, until it runs its own program.
-                Err(error)
-                    if error.kind() == io::ErrorKind::ExecutableFileBusy
-                        && Instant::now() < deadline =>
-                {
-                    thread::sleep(POLL);
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Err("cannot run: it needs a C library that this machine lacks; build it with CGO_ENABLED=0".into());
-                }
-                started => break started.map_err(|error| format!("cannot run: {error}"))?,
-            }
-        };
-        let output = read(child.stdout.take());
-        let errors = read(child.stderr.take());
+        let mut child = spawn_when_not_busy(executable, user, variables, deadline)?;
+        let output = read_in_background(child.stdout.take());
+        let errors = read_in_background(child.stderr.take());
 
         let mut status = None;
         while status.is_none() && Instant::now() < deadline {
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
             status = child.try_wait().ok().flatten();
         }
-        let _ended = kill_process_group(Pid::from_child(&child), Signal::KILL);
-        let _reaped = child.wait();
+        // This also ends any process that the executable has started.
+        let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+        let _ = child.wait();
 
-        let [output, errors] =
-            [output, errors].map(|stream| stream.recv_timeout(100 * POLL).unwrap_or_default());
+        let output = output.recv_timeout(OUTPUT_WAIT).unwrap_or_default();
+        let errors = errors.recv_timeout(OUTPUT_WAIT).unwrap_or_default();
         let errors = String::from_utf8_lossy(&errors);
-        let said = errors
+        let first_error_line = errors
             .lines()
             .find(|line| !line.trim().is_empty())
-            .map(|line| format!(": {}", shown(line)));
+            .map(|line| format!(": {}", quote_name(line)));
         match status {
             None => Err(format!("did not end within {TIME_LIMIT:?}")),
             Some(status) if status.success() => {
                 Self::parse(&output).map_err(|why| format!("prints what {why}"))
             }
-            Some(status) => Err(format!("failed ({status}){}", said.unwrap_or_default())),
+            Some(status) => Err(format!(
+                "failed ({status}){}",
+                first_error_line.unwrap_or_default()
+            )),
         }
     }
 
@@ -127,7 +111,42 @@ impl Dump {
     }
 }
 
-/// The program is the open file, because its user may not be allowed to enter the directory.
+fn describes_one_plugin(dump: &Value) -> bool {
+    let Some([plugin]) = dump["Plugins"].as_array().map(Vec::as_slice) else {
+        return false;
+    };
+    plugin["Name"].is_string() && plugin["Priority"].is_number() && plugin["Schema"].is_object()
+}
+
+fn spawn_when_not_busy(
+    executable: &Path,
+    user: Option<(u32, u32)>,
+    variables: &BTreeMap<String, String>,
+    deadline: Instant,
+) -> Result<Child, String> {
+    loop {
+        let error = match spawn(executable, user, variables) {
+            Ok(child) => return Ok(child),
+            Err(error) => error,
+        };
+        match error.kind() {
+            // Another thread's child may hold the file that was just written, until it runs its
+            // own program.
+            io::ErrorKind::ExecutableFileBusy if Instant::now() < deadline => {
+                thread::sleep(POLL_INTERVAL)
+            }
+            io::ErrorKind::NotFound => {
+                let reason = "cannot run: it needs a C library that this machine lacks; \
+                              build it with CGO_ENABLED=0";
+                return Err(reason.into());
+            }
+            _ => return Err(format!("cannot run: {error}")),
+        }
+    }
+}
+
+/// Passes the executable as stdin and runs it from there, because the unprivileged user may not be
+/// allowed to enter its directory.
 fn spawn(
     executable: &Path,
     user: Option<(u32, u32)>,
@@ -152,12 +171,12 @@ fn spawn(
     command.spawn()
 }
 
-fn read(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
-    let (done, all) = mpsc::channel();
+fn read_in_background(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
+    let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         let mut bytes = Vec::new();
-        let _cut = stream.map(|stream| stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
-        let _late = done.send(bytes);
+        let _ = stream.map(|stream| stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+        let _ = sender.send(bytes);
     });
-    all
+    receiver
 }

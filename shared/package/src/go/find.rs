@@ -1,38 +1,42 @@
 //! Finds the executables of a plugin in a file, a directory or an archive, and packs them.
+//!
+//! 1. Collect the executables that were built with go-pdk, and kctl's own two files.
+//! 2. Group the executables by plugin, and choose one plugin.
+//! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP};
 
-use super::format::{Format, HEAD};
-use super::{Dump, at_most};
-use crate::archive::{self, unreadable};
+use super::format::{Format, HEAD_LEN};
+use super::{Dump, check_size_limit};
+use crate::archive::{self, read_error};
 use crate::artifact::full_path;
-use crate::error::{plugin_name, refused, shown, shown_all};
+use crate::error::{plugin_name, quote_name, quote_names, refused};
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_UNPACKED};
 use crate::tree::{Body, Node, Tree};
 use crate::{DECLARATION, LoadOptions, LoadedPackage, Package, path};
 
 /// Every executable of go-pdk has the name of this flag. Other programs of a directory are never run.
-const MARK: &[u8] = b"kong-prefix";
+const GO_PDK_MARKER: &[u8] = b"kong-prefix";
 /// Words that the name of a file may have after that of its plugin, besides a version.
-const PLATFORM: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
+const PLATFORM_WORDS: [&str; 6] = ["linux", "amd64", "x86", "64", "arm64", "aarch64"];
 
 /// What a source has, by paths within it.
 #[derive(Debug, Default)]
-struct Found {
+struct GoFiles {
     /// Executables for any system, and kctl's own files.
     files: BTreeMap<String, Vec<u8>>,
     /// Directories with Go sources.
-    sources: BTreeSet<String>,
-    entries: usize,
+    source_dirs: BTreeSet<String>,
+    entry_count: usize,
 }
 
 /// Packs the plugin in Go at `path`; `None` if nothing there looks like one. Runs the executable for this machine with `-dump`,
@@ -42,12 +46,14 @@ struct Found {
 /// `NO_PLUGIN_FOUND` for sources and for other programs, `ARCHITECTURE_MISSING`, `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`,
 /// `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an invalid name.
 pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
-    let mut found = Found::read(path)?;
-    let dump = found.take(DUMP);
-    let declaration = found.take(DECLARATION);
-    let (stem, executables) = found.choose(options.name.as_ref())?;
+    let mut go_files = GoFiles::read(path)?;
+    let dump = go_files.take_file(DUMP);
+    let declaration = go_files.take_file(DECLARATION);
+    let (stem, executables) = go_files.choose_plugin(options.name.as_ref())?;
     if executables.is_empty() {
-        return found.refusal(path).map_or(Ok(None), Err);
+        return go_files
+            .explain_missing_executable(path)
+            .map_or(Ok(None), Err);
     }
 
     let dump = match dump {
@@ -55,14 +61,13 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
             Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP} {why}"))
                 .hint("delete it, or write it again with -dump")
         })?,
-        None => query(
-            &options
-                .name
-                .clone()
-                .map_or_else(|| plugin_name(&stem), Ok)?,
-            &executables,
-            &found,
-        )?,
+        None => {
+            let name = match &options.name {
+                Some(name) => name.clone(),
+                None => plugin_name(&stem)?,
+            };
+            run_dump(&name, &executables, &go_files)?
+        }
     };
     let plugin = plugin_name(dump.name())?;
     if let Some(name) = options.name.as_ref().filter(|name| **name != plugin) {
@@ -77,11 +82,12 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
         let place = architecture.executable(&plugin);
         files.push((
             place.clone(),
-            found.files.remove(&origin).unwrap_or_default(),
+            go_files.files.remove(&origin).unwrap_or_default(),
         ));
         origins.push((full_path(&plugin, &place), origin));
     }
     let package = Package::new(plugin, files)?;
+    // Rejects an invalid kctl.toml.
     package.nginx()?;
     Ok(Some(LoadedPackage {
         origins,
@@ -90,39 +96,39 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
 }
 
 /// Whether the content of a file that begins with `head` matters.
-pub fn is_kept(path: &str, head: &[u8]) -> bool {
+pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
     let name = path::file_name(path);
-    let is_program = Format::of(head).is_some() && !path::native(path);
-    !path::hidden(path) && (is_program || name == DUMP || name == DECLARATION)
+    let is_program = Format::of(head).is_some() && !path::is_native_library(path);
+    !path::is_hidden(path) && (is_program || name == DUMP || name == DECLARATION)
 }
 
-impl Found {
+impl GoFiles {
     fn read(path: &Path) -> Result<Self, Fault> {
-        let mut found = Self::default();
+        let mut go_files = Self::default();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
-            found.walk(path, "")?;
+            go_files.walk(path, "")?;
         } else if path.is_file() {
-            found.add(path, &name)?;
-            if !found.files.is_empty() {
+            go_files.add_file(path, &name)?;
+            if !go_files.files.is_empty() {
                 // The user named this program. It may be compressed, which hides the mark.
-                return Ok(found);
+                return Ok(go_files);
             }
-            found.unpack(path);
+            go_files.unpack(path);
         }
 
         let is_own = |path: &str| [DUMP, DECLARATION].contains(&path::file_name(path));
-        found
-            .files
-            .retain(|path, bytes| is_own(path) || memchr::memmem::find(bytes, MARK).is_some());
-        Ok(found)
+        go_files.files.retain(|path, bytes| {
+            is_own(path) || memchr::memmem::find(bytes, GO_PDK_MARKER).is_some()
+        });
+        Ok(go_files)
     }
 
     fn walk(&mut self, dir: &Path, prefix: &str) -> Result<(), Fault> {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            self.entries += 1;
-            if name.starts_with('.') || name == "vendor" || self.entries > MAX_ENTRIES {
+            self.entry_count += 1;
+            if name.starts_with('.') || name == "vendor" || self.entry_count > MAX_ENTRIES {
                 continue;
             }
 
@@ -130,59 +136,65 @@ impl Found {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 self.walk(&entry.path(), &format!("{prefix}{name}/"))?;
             } else if entry.path().is_file() {
-                self.add(&entry.path(), &format!("{prefix}{name}"))?;
+                self.add_file(&entry.path(), &format!("{prefix}{name}"))?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, real: &Path, path: &str) -> Result<(), Fault> {
-        let failed = |error: io::Error| unreadable(&error, path);
-        self.note(path);
-        let (Ok(file), mut bytes) = (File::open(real), Vec::new()) else {
+    fn add_file(&mut self, real_path: &Path, path: &str) -> Result<(), Fault> {
+        let to_fault = |error: io::Error| read_error(&error, path);
+        self.record_source_dir(path);
+        let Ok(file) = File::open(real_path) else {
             return Ok(());
         };
+        let mut bytes = Vec::new();
         (&file)
-            .take(HEAD as u64)
+            .take(HEAD_LEN as u64)
             .read_to_end(&mut bytes)
-            .map_err(failed)?;
-        if !is_kept(path, &bytes) {
+            .map_err(to_fault)?;
+        if !is_relevant_file(path, &bytes) {
             return Ok(());
         }
 
-        at_most(path, file.metadata().map_err(failed)?.len(), MAX_EXECUTABLE)?;
+        check_size_limit(
+            path,
+            file.metadata().map_err(to_fault)?.len(),
+            MAX_EXECUTABLE,
+        )?;
         file.take(MAX_EXECUTABLE)
             .read_to_end(&mut bytes)
-            .map_err(failed)?;
+            .map_err(to_fault)?;
         self.files.insert(path.to_owned(), bytes);
         Ok(())
     }
 
-    /// Finds nothing in an archive that it cannot read. The reader for Lua has said why.
+    /// Adds the files of an archive. Ignores errors, because the reader for Lua has reported them.
     fn unpack(&mut self, path: &Path) {
         let mut tree = Tree::for_executables();
-        let mut unpacked = MAX_ARTIFACT + MAX_UNPACKED;
-        if !File::open(path).is_ok_and(|file| archive::read(file, &mut tree, &mut unpacked).is_ok())
+        let mut unpack_budget = MAX_ARTIFACT + MAX_UNPACKED;
+        if !File::open(path)
+            .is_ok_and(|file| archive::read(file, &mut tree, &mut unpack_budget).is_ok())
         {
             return;
         }
         for (path, node) in tree.nodes {
-            self.note(&path);
+            self.record_source_dir(&path);
             if let Node::File(Body::Kept(bytes)) = node {
                 self.files.insert(path, bytes);
             }
         }
     }
 
-    fn note(&mut self, path: &str) {
+    fn record_source_dir(&mut self, path: &str) {
         if path.ends_with(".go") && !path.contains("vendor/") {
-            self.sources
+            self.source_dirs
                 .insert(path.rsplit_once('/').map_or("", |(dir, _)| dir).to_owned());
         }
     }
 
-    /// The topmost file of this name.
-    fn take(&mut self, name: &str) -> Option<Vec<u8>> {
+    /// Removes and returns the file of this name that is nearest to the root.
+    fn take_file(&mut self, name: &str) -> Option<Vec<u8>> {
         let paths = self
             .files
             .keys()
@@ -192,7 +204,7 @@ impl Found {
     }
 
     /// The name of one plugin, and the paths of its executables. `name` chooses among several.
-    fn choose(
+    fn choose_plugin(
         &self,
         name: Option<&PluginName>,
     ) -> Result<(String, BTreeMap<Architecture, String>), Fault> {
@@ -210,7 +222,7 @@ impl Found {
             let message = format!(
                 "it contains {} plugins: {}",
                 plugins.len(),
-                shown_all(plugins.keys())
+                quote_names(plugins.keys())
             );
             return Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"));
         }
@@ -222,8 +234,8 @@ impl Found {
             if let Some(other) = other.filter(|other| self.files[other] != self.files[path]) {
                 let message = format!(
                     "{} and {} are different builds for {architecture}",
-                    shown(&other),
-                    shown(path)
+                    quote_name(&other),
+                    quote_name(path)
                 );
                 return Err(Fault::new(Code::PLUGIN_TWICE, message)
                     .hint("delete one, or name the other one alone"));
@@ -233,14 +245,7 @@ impl Found {
     }
 
     /// How to get an executable for the nodes, if the source has only others, or only Go sources.
-    fn refusal(&self, path: &Path) -> Option<Fault> {
-        let build = |name: &str| {
-            let name = PluginName::parse(name).map_or("NAME".to_owned(), |name| name.to_string());
-            let command = Architecture::build_command(Architecture::own_name(), &name);
-            format!(
-                "in the directory of its main package, run: {command} . && kctl plugin install ./{name} --all-nodes"
-            )
-        };
+    fn explain_missing_executable(&self, path: &Path) -> Option<Fault> {
         let foreign = self
             .files
             .iter()
@@ -249,82 +254,112 @@ impl Found {
                 Format::Linux(_) => None,
             });
         if let Some((file, system)) = foreign {
-            let message = format!("{} is built for {system}", shown(file));
-            return Some(Fault::new(Code::ARCHITECTURE_MISSING, message).hint(build(stem(file))));
+            let message = format!("{} is built for {system}", quote_name(file));
+            return Some(
+                Fault::new(Code::ARCHITECTURE_MISSING, message).hint(build_hint(stem(file))),
+            );
         }
 
-        self.sources.first()?;
-        let real = fs::canonicalize(path).ok()?;
-        let named = if real.extension().is_some_and(|end| end == "go") {
-            real.parent()?
+        if self.source_dirs.is_empty() {
+            return None;
+        }
+        let real_path = fs::canonicalize(path).ok()?;
+        let source_dir = if real_path.extension().is_some_and(|end| end == "go") {
+            real_path.parent()?
         } else {
-            &real
+            &real_path
         };
-        let name = named.file_name().unwrap_or_default().to_string_lossy();
+        let name = source_dir.file_name().unwrap_or_default().to_string_lossy();
         let message =
             "it has Go sources, but no executable that is built with go-pdk; kctl compiles nothing";
-        Some(Fault::new(Code::NO_PLUGIN_FOUND, message).hint(build(crate::naming::stem(&name))))
+        Some(
+            Fault::new(Code::NO_PLUGIN_FOUND, message).hint(build_hint(crate::naming::stem(&name))),
+        )
     }
+}
+
+fn build_hint(name: &str) -> String {
+    let name = PluginName::parse(name).map_or("NAME".to_owned(), |name| name.to_string());
+    let command = Architecture::build_command(Architecture::own_name(), &name);
+    format!(
+        "in the directory of its main package, run: {command} . && kctl plugin install ./{name} --all-nodes"
+    )
 }
 
 /// The name of a file without the version and the platform at its end, as in `my-auth_1.2.0_linux_amd64`.
 pub(super) fn stem(path: &str) -> &str {
-    let is_version = |word: &str| {
-        let numbers = word.strip_prefix('v').unwrap_or(word);
-        numbers.contains('.')
-            && numbers
-                .split('.')
-                .all(|number| number.parse::<u32>().is_ok())
-    };
-    let is_suffix = |suffix: &str| {
-        let is_known =
-            |word: &str| is_version(word) || word.split('.').all(|part| PLATFORM.contains(&part));
-        suffix != "64" && suffix.split(['-', '_']).all(is_known)
-    };
-
     let name = path::file_name(path);
     let cut = name
         .match_indices(['-', '_', '.'])
-        .find(|(at, _)| is_suffix(&name[at + 1..]));
+        .find(|(at, _)| is_build_suffix(&name[at + 1..]));
     cut.map_or(name, |(at, _)| &name[..at])
 }
 
-/// Asks a copy of the executable for this machine, under the name that it will have on the nodes.
-fn query(
+/// Whether the text has only versions and names of platforms.
+fn is_build_suffix(suffix: &str) -> bool {
+    // `64` counts in `x86_64`, but not alone, as in `base-64`.
+    suffix != "64"
+        && suffix.split(['-', '_']).all(|word| {
+            is_version(word) || word.split('.').all(|part| PLATFORM_WORDS.contains(&part))
+        })
+}
+
+fn is_version(word: &str) -> bool {
+    let numbers = word.strip_prefix('v').unwrap_or(word);
+    numbers.contains('.')
+        && numbers
+            .split('.')
+            .all(|number| number.parse::<u32>().is_ok())
+}
+
+/// The file is deleted when the returned directory is dropped.
+fn write_temporary_executable(
+    name: &PluginName,
+    bytes: &[u8],
+) -> io::Result<(tempfile::TempDir, PathBuf)> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join(name.as_str());
+    fs::write(&file, bytes)?;
+    fs::set_permissions(&file, Permissions::from_mode(0o755))?;
+    Ok((dir, file))
+}
+
+/// Runs `-dump` on a copy of this machine's executable. The copy has the name that the executable
+/// will have on the nodes, because go-pdk takes the plugin's name from the file.
+fn run_dump(
     name: &PluginName,
     executables: &BTreeMap<Architecture, String>,
-    found: &Found,
+    go_files: &GoFiles,
 ) -> Result<Dump, Fault> {
-    let by_hand = format!("put it into a directory, with the output of its -dump as {DUMP}");
-    let Some(path) = Architecture::own().and_then(|own| executables.get(&own)) else {
-        let own = Architecture::own_name();
+    let manual_hint = format!("put it into a directory, with the output of its -dump as {DUMP}");
+    let Some(path) = Architecture::own().and_then(|local_arch| executables.get(&local_arch)) else {
+        let local_arch = Architecture::own_name();
         let built = Vec::from_iter(executables.keys().map(|a| a.as_str()));
         let message = format!(
-            "{name} is built only for {}, so this machine ({own}) cannot run its -dump",
+            "{name} is built only for {}, so this machine ({local_arch}) cannot run its -dump",
             built.join(", ")
         );
-        let command = Architecture::build_command(own, &format!("{name}-linux-{own}"));
+        let command =
+            Architecture::build_command(local_arch, &format!("{name}-linux-{local_arch}"));
         return Err(
             Fault::new(Code::ARCHITECTURE_MISSING, message).hint(format!(
-                "name a directory that also has this build: {command}; or {by_hand}"
+                "name a directory that also has this build: {command}; or {manual_hint}"
             )),
         );
     };
 
-    let copy = || -> io::Result<_> {
-        let dir = tempfile::tempdir()?;
-        let file = dir.path().join(name.as_str());
-        fs::write(&file, &found.files[path])?;
-        fs::set_permissions(&file, Permissions::from_mode(0o755))?;
-        Ok((dir, file))
-    };
-    let (_dir, file) = copy()
-        .map_err(|error| refused(Code::IO, format!("cannot copy {}: {error}", shown(path))))?;
+    let (_dir, file) =
+        write_temporary_executable(name, &go_files.files[path]).map_err(|error| {
+            refused(
+                Code::IO,
+                format!("cannot copy {}: {error}", quote_name(path)),
+            )
+        })?;
 
     Dump::query(&file, None, &BTreeMap::new()).map_err(|why| {
-        Fault::new(Code::NO_PLUGIN_FOUND, format!("{} with -dump {why}", shown(path))).hint(format!(
+        Fault::new(Code::NO_PLUGIN_FOUND, format!("{} with -dump {why}", quote_name(path))).hint(format!(
             "build it with go-pdk's server.StartServer. kctl runs it in TMPDIR, without variables and not as root; \
-             if it needs more, {by_hand}"
+             if it needs more, {manual_hint}"
         ))
     })
 }

@@ -1,8 +1,15 @@
+//! Packs fake executables. The sources come with a dump file, so nothing is run.
+
 use proptest::prelude::*;
 
 use super::*;
 use crate::LoadOptions;
 
+// The machine field of an ELF header.
+const AMD64: u8 = 0x3e;
+const ARM64: u8 = 0xb7;
+
+/// An ELF header, the marker of go-pdk, and `size` bytes of filler.
 fn executable(machine: u8, size: usize) -> Vec<u8> {
     let mut bytes = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0?\0 kong-prefix ".to_vec();
     bytes[18] = machine;
@@ -20,8 +27,8 @@ fn dump(name: &str) -> Vec<u8> {
 fn package(size: usize) -> Package {
     let files = [
         (DUMP, dump("x")),
-        ("linux-amd64/x", executable(0x3e, size)),
-        ("linux-arm64/x", executable(0xb7, 3)),
+        ("linux-amd64/x", executable(AMD64, size)),
+        ("linux-arm64/x", executable(ARM64, 3)),
     ];
     Package::new(
         PluginName::parse("x").unwrap(),
@@ -43,9 +50,11 @@ fn load_files(files: &[(&str, Vec<u8>)]) -> Result<Option<Package>, Fault> {
 proptest! {
     #[test]
     fn an_outline_has_the_digest_but_not_the_executables(size in 0..3_000usize) {
-        let (package, artifact) = (package(size), package(size).to_artifact());
+        let package = package(size);
+        let artifact = package.to_artifact();
         let outline = Package::outline(&artifact[..]).unwrap();
-        prop_assert_eq!((outline.digest(), outline.file("linux-amd64/x")), (package.digest(), Some(&[][..])));
+        prop_assert_eq!(outline.digest(), package.digest());
+        prop_assert_eq!(outline.file("linux-amd64/x"), Some(&[][..]));
         prop_assert_eq!(Package::from_artifact(&artifact).unwrap(), package);
     }
 }
@@ -78,40 +87,42 @@ fn the_archive_of_a_release_gives_the_same_release() {
             .package,
         package
     );
-    assert_eq!(
-        (package.version.as_str(), package.architectures()),
-        ("1.2.0", Architecture::ALL.to_vec())
-    );
+    assert_eq!(package.version, "1.2.0");
+    assert_eq!(package.architectures(), Architecture::ALL);
 }
 
 #[test]
 fn the_header_decides_the_architecture_and_other_programs_are_left_out() {
-    let other = executable(0x3e, 0)[..HEAD].to_vec();
+    let program_without_marker = executable(AMD64, 0)[..HEAD_LEN].to_vec();
+    // Each file's name claims the other architecture.
     let files = [
         (DUMP, dump("x")),
-        ("dist/a/x_linux_arm64", executable(0x3e, 10)),
-        ("x-linux-amd64", executable(0xb7, 3)),
-        ("tool", other.clone()),
+        ("dist/a/x_linux_arm64", executable(AMD64, 10)),
+        ("x-linux-amd64", executable(ARM64, 3)),
+        ("tool", program_without_marker.clone()),
     ];
     assert_eq!(load_files(&files).unwrap(), Some(package(10)));
-    assert_eq!(load_files(&[("tool", other)]).unwrap(), None);
+    assert_eq!(
+        load_files(&[("tool", program_without_marker)]).unwrap(),
+        None
+    );
 }
 
 #[test]
 fn sources_that_give_no_release_say_why() {
     let mac = [&[0xcf, 0xfa, 0xed, 0xfe][..], &executable(0, 0)].concat();
-    let refusal = |files: &[(&str, Vec<u8>)]| load_files(files).unwrap_err();
+    let error_for = |files: &[(&str, Vec<u8>)]| load_files(files).unwrap_err();
 
-    let sources = refusal(&[("main.go", Vec::new())]);
-    assert!(sources.code == Code::NO_PLUGIN_FOUND, "{sources:?}");
+    let sources = error_for(&[("main.go", Vec::new())]);
+    assert_eq!(sources.code, Code::NO_PLUGIN_FOUND, "{sources:?}");
     assert!(sources.hint.contains("go build"), "{sources:?}");
-    assert!(refusal(&[("x", mac)]).message.contains("macOS"));
+    assert!(error_for(&[("x", mac)]).message.contains("macOS"));
     assert_eq!(
-        refusal(&[("x", executable(0x3e, 1)), ("y", executable(0x3e, 2))]).code,
+        error_for(&[("x", executable(AMD64, 1)), ("y", executable(AMD64, 2))]).code,
         Code::MULTIPLE_PLUGINS
     );
     assert_eq!(
-        refusal(&[("x", executable(0x3e, 1)), ("a/x", executable(0x3e, 2))]).code,
+        error_for(&[("x", executable(AMD64, 1)), ("a/x", executable(AMD64, 2))]).code,
         Code::PLUGIN_TWICE
     );
 }

@@ -1,6 +1,8 @@
 //! Finds every plugin in a tree: those that rockspecs list, each `kong/plugins/NAME`, and *bare* folders, which have a
 //! handler.lua outside any `kong/plugins`. A tree may mix these layouts. Where a rockspec lists a handler, it decides
 //! the plugin's name and which of several copies counts, as it does for LuaRocks.
+//!
+//! An *entry point* is a handler or schema; a folder needs one to count as a plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +10,20 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::search::{Search, below, depth, over, parent, present, rank, same};
-use super::{MARKS, choose};
-use crate::error::{shown, shown_all};
+use super::search::{
+    Search, depth, find_listed_file, have_same_files, is_at_or_above, parent, rockspec_sort_key,
+};
+use super::{ENTRY_POINTS, bare, choose};
+use crate::error::{quote_name, quote_names};
+use crate::path;
 use crate::rockspec::{Rockspec, RockspecFile};
-use crate::tree::{Body, Node, Tree};
-use crate::{naming, path};
-
-/// How deep a bare plugin may lie: an archive's wrapping directory, and `src` or the like.
-const MAX_BARE_DEPTH: usize = 4;
+use crate::tree::Tree;
 
 /// What decides which files are the plugin's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     /// All files in its `…/kong/plugins/NAME`. Lua also finds modules around that.
-    Placed,
+    KongPlugins,
     /// The files that its rockspec lists, and the Lua beside them.
     Listed,
     /// All Lua files in a folder outside any `kong/plugins`.
@@ -37,25 +38,29 @@ pub(super) struct Candidate {
     /// The folder of its handler.
     pub folder: String,
     /// Where its sources start.
-    home: String,
+    pub source_root: String,
     /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever the rockspec itself
     /// is.
     pub rockspec: Option<Rockspec>,
 }
 
+impl Candidate {
+    fn is_called(&self, name: &str) -> bool {
+        self.name == name || (self.layout == Layout::Bare && path::file_name(&self.folder) == name)
+    }
+}
+
 /// All plugins. `wanted` may also be a directory's name that a rockspec replaces with another one.
-pub(super) fn all(
+pub(super) fn find_all(
     tree: &Tree,
     search: &Search,
     rockspecs: &[&Rockspec],
     wanted: Option<&PluginName>,
 ) -> Vec<Candidate> {
-    let mut found = listed(tree, search, rockspecs);
-    let canonical = canonical(tree, search, &found, wanted);
-    found.extend(canonical);
-    let bare = bare(tree, search, &found);
-    found.extend(bare);
-    found
+    let mut candidates = find_listed(tree, search, rockspecs);
+    candidates.extend(find_in_kong_plugins(tree, search, &candidates, wanted));
+    candidates.extend(bare::find_bare(tree, search, &candidates));
+    candidates
 }
 
 /// The plugins of a given rockspec. One that lists no modules stands for its whole directory.
@@ -69,93 +74,82 @@ pub(super) fn of_rockspec(
     rockspec: &RockspecFile,
     wanted: Option<&PluginName>,
 ) -> Result<Vec<Candidate>, Fault> {
-    let rockspec = rockspec.read.as_ref().map_err(Clone::clone)?;
-    if rockspec.is_silent() {
-        return Ok(all(tree, search, &[rockspec], wanted));
+    let rockspec = rockspec.parsed.as_ref().map_err(Clone::clone)?;
+    if rockspec.lists_no_modules() {
+        return Ok(find_all(tree, search, &[rockspec], wanted));
     }
-    match listed(tree, search, &[rockspec]) {
-        found if found.is_empty() => Err(choose::nothing_listed(rockspec)),
-        found => Ok(found),
+    match find_listed(tree, search, &[rockspec]) {
+        candidates if candidates.is_empty() => Err(choose::explain_empty_rockspec(rockspec)),
+        candidates => Ok(candidates),
     }
 }
 
 /// Plugins that rockspecs list and whose files are in the tree.
-fn listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
+fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
     // In a built rock the files are already where the rockspec placed them.
     if tree.is_built_rock() {
         return Vec::new();
     }
     let mut rockspecs = rockspecs.to_vec();
-    rockspecs.sort_by_cached_key(|r| rank(r));
-    let mut found: Vec<(usize, Candidate)> = Vec::new();
+    rockspecs.sort_by_cached_key(|r| rockspec_sort_key(r));
+
+    // Each candidate with the index of the rockspec that lists it.
+    let mut candidates: Vec<(usize, Candidate)> = Vec::new();
     for (number, rockspec) in rockspecs.iter().enumerate() {
         for name in rockspec.plugins().collect::<BTreeSet<_>>() {
             let Some(candidate) = locate(tree, search, rockspec, name) else {
                 continue;
             };
             // Rockspecs of old versions often stay beside the current one.
-            let is_old = found.iter().any(|(by, other)| {
-                let package = |number: usize| rockspecs[number].package.to_lowercase();
-                *by != number
-                    && other.home == candidate.home
-                    && (other.name == name || package(*by) == package(number))
+            let is_superseded = candidates.iter().any(|(other_number, other)| {
+                let is_same_package = rockspecs[*other_number].package.to_lowercase()
+                    == rockspec.package.to_lowercase();
+                *other_number != number
+                    && other.source_root == candidate.source_root
+                    && (other.name == name || is_same_package)
             });
-            if !is_old {
-                found.push((number, candidate));
+            if !is_superseded {
+                candidates.push((number, candidate));
             }
         }
     }
-    found.into_iter().map(|(_, candidate)| candidate).collect()
+    candidates
+        .into_iter()
+        .map(|(_, candidate)| candidate)
+        .collect()
 }
 
+/// Finds the files that a rockspec lists for the plugin `name`; `None` if no entry point is there.
 fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
-    let files: Vec<(String, &str)> = rockspec.files(name).collect();
-    let near = search.bases(tree, rockspec);
-    let far = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
-        (!dir.is_empty()).then(|| parent(dir))
-    });
-    let far: Vec<String> = far.map(str::to_owned).collect();
+    let files: Vec<ListedFile> = rockspec.files(name).collect();
+    let base = find_base(tree, search, rockspec, &files)?;
+    let (entry_point, file) = find_entry_point(tree, rockspec, &base, &files)?;
 
-    let at = |base: &str, file: &str| present(tree, rockspec, base, file);
-    let mark = |base: &str| {
-        let listed = MARKS
-            .iter()
-            .filter_map(|mark| files.iter().find(|(rest, _)| rest == mark));
-        listed
-            .into_iter()
-            .find_map(|(rest, file)| Some((rest.as_str(), at(base, file)?)))
-    };
-
-    let complete = near
-        .iter()
-        .chain(&far)
-        .find(|base| files.iter().all(|(_, file)| at(base, file).is_some()));
-    let base = complete.or_else(|| near.iter().find(|base| mark(base).is_some()))?;
-    let (rest, file) = mark(base)?;
-
-    let folder = match file.strip_suffix(rest) {
+    let folder = match file.strip_suffix(entry_point) {
         Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
         _ => parent(&file),
     };
-    // All modules are where Kong would look for them, except perhaps for the plugin's name.
-    let in_place = |(rest, listed): &(String, &str)| {
-        at(base, listed).is_none_or(|path| {
-            path.strip_prefix(folder)
-                .is_none_or(|p| p.strip_prefix('/') == Some(rest))
-        })
-    };
-    let whole =
-        path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
+
+    // The folder is taken as a whole if it looks as Kong expects, except perhaps for its name.
+    let is_in_kong_plugins =
+        path::split_plugin_path(&file).is_some_and(|place| place.rest == entry_point);
+    let renames_a_file = files.iter().any(|(installed_path, source)| {
+        let Some(path) = find_listed_file(tree, rockspec, &base, source) else {
+            return false;
+        };
+        path.strip_prefix(folder)
+            .is_some_and(|rest| rest.strip_prefix('/') != Some(installed_path))
+    });
 
     Some(Candidate {
         name: name.to_owned(),
-        layout: if whole {
-            Layout::Placed
+        layout: if is_in_kong_plugins && !renames_a_file {
+            Layout::KongPlugins
         } else {
             Layout::Listed
         },
         folder: folder.to_owned(),
-        home: base.clone(),
+        source_root: base.clone(),
         rockspec: Some(Rockspec {
             dir: base.clone(),
             ..rockspec.clone()
@@ -163,130 +157,83 @@ fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Opti
     })
 }
 
+/// (path below `kong/plugins/NAME`, source file as the rockspec names it)
+type ListedFile<'a> = (String, &'a str);
+
+/// The directory that the rockspec's paths are relative to: one that has all listed files, or else
+/// a nearby one that has an entry point.
+fn find_base(
+    tree: &Tree,
+    search: &Search,
+    rockspec: &Rockspec,
+    files: &[ListedFile],
+) -> Option<String> {
+    let nearby_dirs = search.base_dirs(tree, rockspec);
+    let ancestors = std::iter::successors(Some(parent(&rockspec.dir)), |dir| {
+        (!dir.is_empty()).then(|| parent(dir))
+    });
+    for base in nearby_dirs.iter().map(String::as_str).chain(ancestors) {
+        if files
+            .iter()
+            .all(|(_, source)| find_listed_file(tree, rockspec, base, source).is_some())
+        {
+            return Some(base.to_owned());
+        }
+    }
+    nearby_dirs
+        .into_iter()
+        .find(|base| find_entry_point(tree, rockspec, base, files).is_some())
+}
+
+/// The first listed entry point that exists below `base`, and its path in the tree.
+fn find_entry_point(
+    tree: &Tree,
+    rockspec: &Rockspec,
+    base: &str,
+    files: &[ListedFile],
+) -> Option<(&'static str, String)> {
+    ENTRY_POINTS.into_iter().find_map(|entry_point| {
+        let (_, source) = files.iter().find(|(path, _)| path == entry_point)?;
+        Some((entry_point, find_listed_file(tree, rockspec, base, source)?))
+    })
+}
+
 /// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec already lists that plugin, or
 /// lists the directory under another name.
-fn canonical(
+fn find_in_kong_plugins(
     tree: &Tree,
     search: &Search,
     listed: &[Candidate],
     wanted: Option<&PluginName>,
 ) -> Vec<Candidate> {
-    let mut found: BTreeMap<&str, Candidate> = BTreeMap::new();
+    let mut candidates: BTreeMap<&str, Candidate> = BTreeMap::new();
     for file in search.files(tree) {
-        let Some(place) = path::canonical(file).filter(|c| MARKS.contains(&c.rest)) else {
+        let Some(place) =
+            path::split_plugin_path(file).filter(|place| ENTRY_POINTS.contains(&place.rest))
+        else {
             continue;
         };
         let folder = &file[..file.len() - place.rest.len() - 1];
-        let named = |c: &&Candidate| c.name == place.name;
-        let is_settled = match listed.iter().find(named) {
-            Some(_) => listed
-                .iter()
-                .filter(named)
-                .any(|c| over(&c.home, place.above)),
-            None if wanted.is_some_and(|w| w.as_str() == place.name) => false,
-            None => listed.iter().any(|c| c.folder == folder),
+        let is_covered = if listed.iter().any(|other| other.name == place.name) {
+            listed.iter().any(|other| {
+                other.name == place.name && is_at_or_above(&other.source_root, place.base_dir)
+            })
+        } else {
+            // The user can still ask for a renamed plugin by the name of its directory.
+            let is_wanted = wanted.is_some_and(|wanted| wanted.as_str() == place.name);
+            !is_wanted && listed.iter().any(|other| other.folder == folder)
         };
-        if !is_settled {
-            found.entry(folder).or_insert_with(|| Candidate {
+        if !is_covered {
+            candidates.entry(folder).or_insert_with(|| Candidate {
                 name: place.name.to_owned(),
-                layout: Layout::Placed,
+                layout: Layout::KongPlugins,
                 folder: folder.to_owned(),
-                home: place.above.to_owned(),
+                source_root: place.base_dir.to_owned(),
                 rockspec: None,
             });
         }
     }
-    found.into_values().collect()
-}
-
-/// Folders with a handler.lua or schema.lua outside any `kong/plugins`. If there are other plugins, a folder needs both
-/// files and must not be a part, a copy or an example of those.
-fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
-    let mut scores: BTreeMap<&str, u8> = BTreeMap::new();
-    for file in search.files(tree).filter(|f| path::canonical(f).is_none()) {
-        for mark in MARKS {
-            let folder = file
-                .strip_suffix(mark)
-                .filter(|d| d.is_empty() || d.ends_with('/'));
-            let folder = folder.map(|d| d.trim_end_matches('/'));
-            if let Some(folder) = folder.filter(|d| depth(d) <= MAX_BARE_DEPTH) {
-                *scores.entry(folder).or_default() |=
-                    if mark.starts_with("handler") { 2 } else { 1 };
-            }
-        }
-    }
-
-    // A schema.lua alone is no plugin if there is a handler elsewhere.
-    let least = if others.is_empty() {
-        scores.values().copied().max().unwrap_or(0)
-    } else {
-        3
-    };
-    scores.retain(|_, score| *score >= least);
-    let is_inner = |folder: &str| {
-        scores
-            .keys()
-            .any(|outer| *outer != folder && over(outer, folder))
-    };
-    let outermost: Vec<&str> = scores
-        .keys()
-        .copied()
-        .filter(|folder| !is_inner(folder))
-        .collect();
-
-    let is_linked = |folder: &str| tree.linked.iter().any(|link| over(link, folder));
-    // Whether a link gives the same files another name.
-    let is_copy = |folder: &str| {
-        let mut known = others
-            .iter()
-            .map(|c| c.folder.as_str())
-            .filter(|o| is_linked(folder) || is_linked(o));
-        let mut real = outermost
-            .iter()
-            .filter(|other| is_linked(folder) && !is_linked(other));
-        known.any(|other| same(tree, folder, other)) || real.any(|other| same(tree, folder, other))
-    };
-    let apart = |folder: &str| {
-        !others
-            .iter()
-            .any(|c| over(&c.folder, folder) || over(folder, &c.folder))
-    };
-    let is_new = |folder: &str, name: &str| {
-        let known = |name: &str| others.iter().any(|c| c.name == name);
-        let schema = naming::is_plain_folder(folder)
-            .then(|| schema_name(tree, folder))
-            .flatten();
-        !path::is_example(folder)
-            && !name.is_empty()
-            && !known(name)
-            && !schema.is_some_and(|s| known(&s))
-    };
-
-    let named = outermost
-        .iter()
-        .filter(|folder| !is_copy(folder))
-        .map(|f| (*f, naming::folder_name(f)));
-    let taken =
-        named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
-    let candidate = |(folder, name): (&str, &str)| Candidate {
-        name: name.to_owned(),
-        layout: Layout::Bare,
-        folder: folder.to_owned(),
-        home: folder.to_owned(),
-        rockspec: None,
-    };
-    taken.map(candidate).collect()
-}
-
-/// The plugin's name in the schema of a folder.
-fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
-    let files = below(&tree.nodes, folder).filter_map(|(_, rest, node)| match node {
-        Node::File(Body::Kept(bytes)) if rest.starts_with("schema") => {
-            Some((rest.to_owned(), bytes.clone()))
-        }
-        _ => None,
-    });
-    naming::schema_name(&files.collect::<Vec<_>>())
+    candidates.into_values().collect()
 }
 
 /// Chooses the wanted plugin, or the only one.
@@ -299,47 +246,50 @@ pub(super) fn pick<'c>(
     wanted: Option<&PluginName>,
 ) -> Result<Option<&'c Candidate>, Fault> {
     // A bare plugin can have any name.
-    if let [
-        only @ Candidate {
-            layout: Layout::Bare,
-            ..
-        },
-    ] = all
+    if let [only] = all
+        && only.layout == Layout::Bare
     {
         return Ok(Some(only));
     }
 
-    let is_called = |c: &Candidate, name: &str| {
-        c.name == name || c.layout == Layout::Bare && path::file_name(&c.folder) == name
-    };
-    let mut meant: Vec<&Candidate> = all
+    let mut matches: Vec<&Candidate> = all
         .iter()
-        .filter(|c| wanted.is_none_or(|wanted| is_called(c, wanted.as_str())))
+        .filter(|c| wanted.is_none_or(|wanted| c.is_called(wanted.as_str())))
         .collect();
-    if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
-        let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
-        let message = format!("it does not contain {wanted}, only {}", shown_all(names));
+    if let Some(wanted) = wanted
+        && matches.is_empty()
+        && !all.is_empty()
+    {
+        let names: BTreeSet<&str> = all
+            .iter()
+            .map(|candidate| candidate.name.as_str())
+            .collect();
+        let message = format!("it does not contain {wanted}, only {}", quote_names(names));
         return Err(
             Fault::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none")
         );
     }
 
     // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
-    let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
-    meant.retain(|c| depth(&c.home) == least);
-    let [first, others @ ..] = meant.as_slice() else {
+    let min_depth = matches
+        .iter()
+        .map(|candidate| depth(&candidate.source_root))
+        .min()
+        .unwrap_or(0);
+    matches.retain(|candidate| depth(&candidate.source_root) == min_depth);
+    let [first, others @ ..] = matches.as_slice() else {
         return Ok(None);
     };
     match others
         .iter()
-        .find(|o| !same(tree, &first.folder, &o.folder))
+        .find(|other| !have_same_files(tree, &first.folder, &other.folder))
     {
         None => Ok(Some(*first)),
         Some(other) => {
             let message = format!(
                 "it contains two different copies, {} and {}",
-                shown(&first.folder),
-                shown(&other.folder)
+                quote_name(&first.folder),
+                quote_name(&other.folder)
             );
             Err(Fault::new(Code::PLUGIN_TWICE, message).hint("give the directory of one of them"))
         }

@@ -1,44 +1,51 @@
 //! Finds the plugins of a rockspec that lists no modules. Since format 3.0, LuaRocks then takes all Lua files below
 //! `src` or `lua`, or else beside the rockspec, and names the modules after their paths.
 
-use super::MARKS;
-use super::search::{Search, below, join, parent};
+use super::ENTRY_POINTS;
+use super::search::{Search, descendants, join, parent};
 use crate::path;
 use crate::rockspec::Rockspec;
 use crate::tree::{Node, Tree};
 
 /// Adds the modules of plugins. Other modules are included when the code of a plugin requires them.
-pub(super) fn modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
-    if !rockspec.detects {
+pub(super) fn detect_modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
+    if !rockspec.autodetects_modules {
         return;
     }
+    // The rockspec lies either beside its sources, or in a folder of rockspecs.
     for base in [rockspec.dir.clone(), parent(&rockspec.dir).to_owned()] {
-        let is_there =
-            |folder: &&str| matches!(tree.nodes.get(&join(&base, folder)), Some(Node::Directory));
-        let start = ["src/", "lua/"]
-            .into_iter()
-            .find(|folder| is_there(&folder.trim_end_matches('/')))
-            .unwrap_or("");
-        let files = below(&tree.nodes, &base)
-            .filter(|(full, _, node)| !matches!(node, Node::Directory) && search.usable(full));
-        let placed = files.filter_map(|(_, rest, _)| {
-            let place = path::in_root(rest.strip_prefix(start)?)?;
-            Some((place, rest.to_owned()))
-        });
-        let placed: Vec<_> = placed
-            .filter(|(place, _)| place.rest.ends_with(".lua"))
-            .collect();
-        if placed.iter().any(|(place, _)| MARKS.contains(&place.rest)) {
-            let module = |place: path::PluginPath<'_>| {
-                let rest = place.rest.trim_end_matches(".lua").replace('/', ".");
-                format!("kong.plugins.{}.{rest}", place.name)
-            };
-            rockspec.modules = placed
-                .into_iter()
-                .map(|(place, file)| (module(place), file))
-                .collect();
+        if let Some(modules) = find_plugin_modules(tree, search, &base) {
+            rockspec.modules = modules;
             rockspec.dir = base;
             return;
         }
     }
+}
+
+/// Each plugin module with its file relative to `base`; `None` without a handler or schema.
+fn find_plugin_modules(tree: &Tree, search: &Search, base: &str) -> Option<Vec<(String, String)>> {
+    let lua_root = ["src", "lua"]
+        .into_iter()
+        .find(|dir| matches!(tree.nodes.get(&join(base, dir)), Some(Node::Directory)))
+        .map_or_else(String::new, |dir| format!("{dir}/"));
+
+    let mut modules = Vec::new();
+    let mut has_entry_point = false;
+    for entry in descendants(&tree.nodes, base) {
+        if matches!(entry.node, Node::Directory) || !search.is_searchable(entry.path) {
+            continue;
+        }
+        if let Some(place) = entry
+            .relative
+            .strip_prefix(&lua_root)
+            .and_then(path::split_at_lua_root)
+            && place.rest.ends_with(".lua")
+        {
+            has_entry_point |= ENTRY_POINTS.contains(&place.rest);
+            let rest = place.rest.trim_end_matches(".lua").replace('/', ".");
+            let module = format!("kong.plugins.{}.{rest}", place.name);
+            modules.push((module, entry.relative.to_owned()));
+        }
+    }
+    has_entry_point.then_some(modules)
 }

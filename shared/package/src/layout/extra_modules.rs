@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 
-use super::super::lua::Scan;
-use super::super::path;
-use super::super::rockspec::Rockspec;
-use super::super::tree::{Body, Node, Tree};
-use super::super::{check, extras};
 use super::search::Search;
-use super::{Files, Listing, MARKS, marked_plugin};
+use super::{ENTRY_POINTS, Files, Listing, plugin_of_entry_point};
+use crate::lua::Scan;
+use crate::path;
+use crate::rockspec::Rockspec;
+use crate::tree::{Body, Node, Tree};
+use crate::{check, extras};
 
 /// A tree, and the plugin's own files, already taken out of it.
 #[derive(Debug)]
@@ -40,25 +40,37 @@ pub(super) fn find(
     search: &Search,
     spec: Option<&Rockspec>,
 ) -> (Vec<ExtraModule>, Vec<String>) {
-    let mut candidates = source.given(search, spec);
-    let required = source.required(&mut candidates);
+    let mut candidates = source.find_declared(search, spec);
+    let required = source.find_required(&mut candidates);
 
-    let all = candidates.values().map(|(from, _)| from.clone()).collect();
-    // Modules that the code requires are checked like the plugin's own files, with an error if they are invalid.
-    candidates.retain(|path, (_, bytes)| {
-        extras::fits(source.plugin, path).is_ok()
-            && (required.contains(path) || check::extra(path, bytes).is_ok())
-    });
-    let module = |(path, (from, bytes)): (String, (String, &[u8]))| ExtraModule {
-        path,
-        from,
-        bytes: bytes.to_vec(),
-    };
-    (candidates.into_iter().map(module).collect(), all)
+    let tree_paths = candidates
+        .values()
+        .map(|file| file.tree_path.clone())
+        .collect();
+
+    // A required module is kept even if it is invalid, so that packing fails with its error.
+    let modules = candidates
+        .into_iter()
+        .filter(|(path, file)| {
+            extras::check_module_path(source.plugin, path).is_ok()
+                && (required.contains(path) || check::check_extra_module(path, file.bytes).is_ok())
+        })
+        .map(|(path, file)| ExtraModule {
+            path,
+            from: file.tree_path,
+            bytes: file.bytes.to_vec(),
+        })
+        .collect();
+    (modules, tree_paths)
 }
 
-/// Path below a Lua root -> (path in the tree, content).
-type Candidates<'t> = BTreeMap<String, (String, &'t [u8])>;
+struct TreeFile<'t> {
+    tree_path: String,
+    bytes: &'t [u8],
+}
+
+/// By path below a Lua root.
+type Candidates<'t> = BTreeMap<String, TreeFile<'t>>;
 
 impl<'t> Source<'t> {
     /// The content of a file of the tree, or of a file of the plugin, which was taken out of the tree.
@@ -72,90 +84,102 @@ impl<'t> Source<'t> {
         }
     }
 
+    fn file(&self, tree_path: String) -> Option<TreeFile<'t>> {
+        let bytes = self.content(&tree_path)?;
+        Some(TreeFile { tree_path, bytes })
+    }
+
     /// The modules in the rock or rockspec, without the plugin's own and those of other plugins.
-    fn given(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
-        let mut found = Candidates::new();
+    fn find_declared(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
+        let mut modules = Candidates::new();
         if self.tree.is_built_rock() {
-            let lua = self.tree.nodes.keys().filter(|p| p.ends_with(".lua"));
-            for (module, path) in lua.filter_map(|p| Some((p.strip_prefix("lua/")?, p))) {
-                if let Some(bytes) = self.content(path) {
-                    found.insert(module.to_owned(), (path.clone(), bytes));
+            for path in self.tree.nodes.keys().filter(|path| path.ends_with(".lua")) {
+                if let Some(module) = path.strip_prefix("lua/")
+                    && let Some(file) = self.file(path.clone())
+                {
+                    modules.insert(module.to_owned(), file);
                 }
             }
         } else if let Some(spec) = spec {
-            let bases = search.bases(self.tree, spec);
-            for (module, file) in spec.placed() {
-                let places = bases.iter().filter_map(|b| spec.place(b, file));
-                if let Some(there) = places
-                    .into_iter()
-                    .find_map(|p| self.content(&p).map(|b| (p, b)))
+            let bases = search.base_dirs(self.tree, spec);
+            for (module, source) in spec.placed() {
+                if let Some(file) = bases
+                    .iter()
+                    .find_map(|base| self.file(spec.resolve_path(base, source)?))
                 {
-                    found.insert(module, there);
+                    modules.insert(module, file);
                 }
             }
         }
-        let mut others: BTreeSet<String> = found
+
+        let mut plugin_names: BTreeSet<String> = modules
             .keys()
-            .filter_map(|m| marked_plugin(m))
+            .filter_map(|module| plugin_of_entry_point(module))
             .map(str::to_owned)
             .collect();
-        others.insert(self.plugin.to_string());
-        found.retain(|module, _| {
-            path::in_root(module).is_none_or(|place| !others.contains(place.name))
+        plugin_names.insert(self.plugin.to_string());
+        modules.retain(|module, _| {
+            path::split_at_lua_root(module).is_none_or(|place| !plugin_names.contains(place.name))
         });
-        found
+        modules
     }
 
-    /// The modules among `candidates` that the code requires; adds those that lie in the plugin's Lua root.
-    fn required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
+    /// Follows `require` calls transitively, and returns the paths of the modules that they load.
+    fn find_required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
-        let mut todo: Vec<&[u8]> = self
+        let mut unscanned: Vec<&[u8]> = self
             .files
             .iter()
-            .filter(|(p, _)| p.ends_with(".lua"))
-            .map(|(_, b)| b.as_slice())
+            .filter(|(path, _)| path.ends_with(".lua"))
+            .map(|(_, bytes)| bytes.as_slice())
             .collect();
-        while let Some(source) = todo.pop() {
+        while let Some(source) = unscanned.pop() {
             for module in Scan::of(source).modules() {
-                let path = module.replace('.', "/");
-                for file in [format!("{path}.lua"), format!("{path}/init.lua")] {
-                    if !candidates.contains_key(&file) {
-                        let Some(there) = self.in_root(&file) else {
-                            continue;
-                        };
-                        candidates.insert(file.clone(), there);
-                    }
-                    if let (true, Some((_, bytes))) =
-                        (required.insert(file.clone()), candidates.get(&file))
-                    {
-                        todo.push(bytes);
-                    }
-                    break;
+                if let Some(path) = self.resolve_module(module, candidates)
+                    && required.insert(path.clone())
+                {
+                    unscanned.push(candidates[&path].bytes);
                 }
             }
         }
         required
     }
 
-    fn in_root(&self, file: &str) -> Option<(String, &'t [u8])> {
+    /// The path that Lua would load for `module`. Adds a file of the plugin's Lua root to `candidates`.
+    fn resolve_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
+        let path = module.replace('.', "/");
+        for path in [format!("{path}.lua"), format!("{path}/init.lua")] {
+            if candidates.contains_key(&path) {
+                return Some(path);
+            }
+            if let Some(file) = self.find_in_lua_root(&path) {
+                candidates.insert(path.clone(), file);
+                return Some(path);
+            }
+        }
+        None
+    }
+
+    fn find_in_lua_root(&self, file: &str) -> Option<TreeFile<'t>> {
         let root = self.root?;
-        // Another plugin's modules are installed with that plugin.
-        let place = path::in_root(file);
-        let marked = |name: &str| {
-            MARKS.iter().any(|mark| {
-                self.tree
-                    .nodes
-                    .contains_key(&format!("{root}kong/plugins/{name}/{mark}"))
-            })
-        };
-        if place.is_some_and(|c| c.name == self.plugin.as_str() || marked(c.name)) {
+        // A plugin's modules are installed with that plugin.
+        if path::split_at_lua_root(file).is_some_and(|place| self.is_plugin(root, place.name)) {
             return None;
         }
-        let from = format!("{root}{file}");
-        let plain = path::clean(file.as_bytes()).is_ok_and(|p| p == file);
-        let bytes = self
-            .content(&from)
-            .filter(|_| plain && !path::hidden(file) && !path::is_ignored_module(file))?;
-        Some((from, bytes))
+        let is_normalized = path::normalize(file.as_bytes()).is_ok_and(|path| path == file);
+        if !is_normalized || path::is_hidden(file) || path::is_ignored_module(file) {
+            return None;
+        }
+        self.file(format!("{root}{file}"))
+    }
+
+    /// Whether `kong/plugins/NAME` is a plugin, and not just a folder of shared modules.
+    fn is_plugin(&self, root: &str, name: &str) -> bool {
+        name == self.plugin.as_str()
+            || ENTRY_POINTS.iter().any(|file| {
+                self.tree
+                    .nodes
+                    .contains_key(&format!("{root}kong/plugins/{name}/{file}"))
+            })
     }
 }

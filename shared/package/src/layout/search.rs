@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::SourceKind;
 use crate::path;
 use crate::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
@@ -15,45 +16,46 @@ const MAX_ALL_ROCKSPECS: usize = 64;
 /// In how many directories beside a rockspec its sources are looked for.
 const MAX_BASES: usize = 16;
 
+/// Knows which parts of a tree may hold a plugin: not hidden files, tests or vendored trees.
 #[derive(Debug)]
 pub(crate) struct Search {
     /// An archive's only top-level directory; empty if there is none.
-    pub wrapping: String,
+    pub wrapping_dir: String,
 }
 
 /// A file's path and bytes.
-type Text<'t> = (&'t str, &'t [u8]);
+type PathAndBytes<'t> = (&'t str, &'t [u8]);
 
 impl Search {
-    pub fn new(tree: &Tree, archive: bool) -> Self {
-        let mut top = tree
+    pub fn new(tree: &Tree, kind: SourceKind) -> Self {
+        let mut top_level = tree
             .nodes
             .iter()
-            .filter(|(p, _)| !p.contains('/') && !p.starts_with('.'));
-        let wrapping = match (top.next(), top.next()) {
-            (Some((name, Node::Directory)), None) if archive => name.clone(),
+            .filter(|(path, _)| !path.contains('/') && !path.starts_with('.'));
+        let wrapping_dir = match (top_level.next(), top_level.next()) {
+            (Some((name, Node::Directory)), None) if kind == SourceKind::Archive => name.clone(),
             _ => String::new(),
         };
-        Self { wrapping }
+        Self { wrapping_dir }
     }
 
     /// Whether a path is neither hidden nor in tests or vendored trees. The wrapping directory may have any name.
-    pub fn usable(&self, path: &str) -> bool {
-        let inside = if path::is_in_ignored_dir(&self.wrapping) {
-            path.split_once('/').map_or("", |(_, p)| p)
+    pub fn is_searchable(&self, path: &str) -> bool {
+        let inside = if path::is_in_ignored_dir(&self.wrapping_dir) {
+            path.split_once('/').map_or("", |(_, path)| path)
         } else {
             path
         };
-        !path::hidden(path) && !path::is_in_ignored_dir(inside)
+        !path::is_hidden(path) && !path::is_in_ignored_dir(inside)
     }
 
     /// All rockspecs that may be a plugin's, those nearest to the root first.
     pub fn rockspecs(&self, tree: &Tree, lua: &dyn Evaluator) -> Vec<RockspecFile> {
-        let mut folders: BTreeMap<(usize, &str), Vec<Text<'_>>> = BTreeMap::new();
+        let mut folders: BTreeMap<(usize, &str), Vec<PathAndBytes<'_>>> = BTreeMap::new();
         for (path, node) in &tree.nodes {
             if let Node::File(Body::Kept(bytes)) = node
                 && path.ends_with(".rockspec")
-                && self.usable(path)
+                && self.is_searchable(path)
             {
                 folders
                     .entry((depth(path), parent(path)))
@@ -75,21 +77,30 @@ impl Search {
         let files = tree
             .nodes
             .iter()
-            .filter(|(_, n)| matches!(n, Node::File(_)));
-        files.map(|(p, _)| p.as_str()).filter(|p| self.usable(p))
+            .filter(|(_, node)| matches!(node, Node::File(_)));
+        files
+            .map(|(path, _)| path.as_str())
+            .filter(|path| self.is_searchable(path))
     }
 
     /// The directories that the paths of a rockspec may be relative to: its own; the one above, because `luarocks make`
     /// is run there if rockspecs have a folder; and those beside it, as in source rocks.
-    pub fn bases(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
-        let beside = below(&tree.nodes, &rockspec.dir).filter(|(_, rest, n)| {
-            matches!(n, Node::Directory) && !rest.contains('/') && self.usable(rest)
+    pub fn base_dirs(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
+        let mut bases = vec![rockspec.dir.clone()];
+        if !rockspec.dir.is_empty() {
+            bases.push(parent(&rockspec.dir).to_owned());
+        }
+        let subdirectories = descendants(&tree.nodes, &rockspec.dir).filter(|entry| {
+            matches!(entry.node, Node::Directory)
+                && !entry.relative.contains('/')
+                && self.is_searchable(entry.relative)
         });
-        let above = (!rockspec.dir.is_empty()).then(|| parent(&rockspec.dir).to_owned());
-        std::iter::once(rockspec.dir.clone())
-            .chain(above)
-            .chain(beside.map(|(p, ..)| p.to_owned()).take(MAX_BASES))
-            .collect()
+        bases.extend(
+            subdirectories
+                .take(MAX_BASES)
+                .map(|entry| entry.path.to_owned()),
+        );
+        bases
     }
 }
 
@@ -108,7 +119,7 @@ pub(super) fn join(root: &str, rest: &str) -> String {
 }
 
 /// Whether `dir` is `path` or a directory above it.
-pub(super) fn over(dir: &str, path: &str) -> bool {
+pub(super) fn is_at_or_above(dir: &str, path: &str) -> bool {
     dir.is_empty()
         || path
             .strip_prefix(dir)
@@ -121,7 +132,7 @@ pub(super) fn depth(path: &str) -> usize {
 }
 
 /// Sorts rockspecs: those nearest to the root first, and of those the newest.
-pub(super) fn rank(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64, String)>>) {
+pub(super) fn rockspec_sort_key(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64, String)>>) {
     (
         depth(&rockspec.dir),
         Reverse(version_key(&rockspec.version)),
@@ -129,34 +140,54 @@ pub(super) fn rank(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64, String)>>) 
 }
 
 /// A file that a rockspec lists, if it is there.
-pub(super) fn present(tree: &Tree, rockspec: &Rockspec, base: &str, file: &str) -> Option<String> {
-    let full = rockspec.place(base, file)?;
+pub(super) fn find_listed_file(
+    tree: &Tree,
+    rockspec: &Rockspec,
+    base: &str,
+    file: &str,
+) -> Option<String> {
+    let full = rockspec.resolve_path(base, file)?;
     matches!(tree.nodes.get(&full), Some(Node::File(_) | Node::Link)).then_some(full)
 }
 
-/// Everything below a directory, as (path, path below it, node).
-pub(super) fn below<'t>(
+pub(super) struct Descendant<'t> {
+    /// From the root of the tree.
+    pub path: &'t str,
+    /// From the directory that was searched.
+    pub relative: &'t str,
+    pub node: &'t Node,
+}
+
+/// Everything below a directory, at any depth.
+pub(super) fn descendants<'t>(
     nodes: &'t BTreeMap<String, Node>,
     root: &str,
-) -> impl Iterator<Item = (&'t str, &'t str, &'t Node)> {
-    let start = join(root, "");
-    let from = nodes.range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
-    let length = start.len();
-    from.take_while(move |(p, _)| p.starts_with(&start))
-        .map(move |(p, n)| (p.as_str(), &p[length..], n))
+) -> impl Iterator<Item = Descendant<'t>> {
+    let prefix = join(root, "");
+    let from = nodes.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+    let length = prefix.len();
+    from.take_while(move |(path, _)| path.starts_with(&prefix))
+        .map(move |(path, node)| Descendant {
+            path,
+            relative: &path[length..],
+            node,
+        })
 }
 
 /// Whether two directories have the same files. Files that were too large to be kept never count as the same.
-pub(super) fn same(tree: &Tree, one: &str, other: &str) -> bool {
+pub(super) fn have_same_files(tree: &Tree, one: &str, other: &str) -> bool {
     let files = |root| {
-        below(&tree.nodes, root)
-            .filter(|(_, rest, n)| !path::hidden(rest) && !matches!(n, Node::Directory))
+        descendants(&tree.nodes, root).filter(|entry| {
+            !path::is_hidden(entry.relative) && !matches!(entry.node, Node::Directory)
+        })
     };
     files(one).count() == files(other).count()
         && files(one)
             .zip(files(other))
-            .all(|((_, a, x), (_, b, y))| match (x, y) {
-                (Node::File(Body::Kept(x)), Node::File(Body::Kept(y))) => a == b && x == y,
+            .all(|(a, b)| match (a.node, b.node) {
+                (Node::File(Body::Kept(a_bytes)), Node::File(Body::Kept(b_bytes))) => {
+                    a.relative == b.relative && a_bytes == b_bytes
+                }
                 _ => false,
             })
 }

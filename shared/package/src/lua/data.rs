@@ -20,10 +20,11 @@ pub fn visit_strings(
         visit,
     };
     reader
-        .assignments()
+        .read_assignments()
         .ok_or_else(|| text[..text.len() - reader.rest.len()].matches('\n').count() + 1)
 }
 
+/// A recursive-descent parser. Its methods return `None` at a syntax error, and leave `rest` there.
 struct Reader<'a, V> {
     rest: &'a str,
     /// The keys that lead to the current value.
@@ -32,40 +33,41 @@ struct Reader<'a, V> {
 }
 
 impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
-    fn assignments(&mut self) -> Option<Vec<String>> {
+    fn read_assignments(&mut self) -> Option<Vec<String>> {
         let mut names = Vec::new();
         while self.peek().is_some() {
-            let name = self.key()?;
-            self.value(name)?;
+            let name = self.read_key()?;
+            self.read_value(name)?;
             self.eat(b';');
             names.push(name.to_owned());
         }
         Some(names)
     }
 
-    fn value(&mut self, key: &'a str) -> Option<()> {
+    fn read_value(&mut self, key: &'a str) -> Option<()> {
         self.keys.push(key);
         match self.peek()? {
-            b'{' if self.keys.len() < MAX_DEPTH => self.table()?,
+            b'{' if self.keys.len() < MAX_DEPTH => self.read_table()?,
             b'"' | b'\'' => {
-                let text = self.string()?;
+                let text = self.read_string()?;
                 (self.visit)(&self.keys, text);
             }
-            _ => self.word().map(|_| ())?,
+            _ => self.read_word().map(|_| ())?,
         }
         self.keys.pop();
         Some(())
     }
 
-    fn table(&mut self) -> Option<()> {
+    fn read_table(&mut self) -> Option<()> {
         self.eat(b'{');
         while !self.eat(b'}') {
+            // Without a key, this is an item of a list: go back and read it as a value.
             let before = self.rest;
-            let key = self.key().unwrap_or_else(|| {
+            let key = self.read_key().unwrap_or_else(|| {
                 self.rest = before;
                 ""
             });
-            self.value(key)?;
+            self.read_value(key)?;
             if !self.eat(b',') && !self.eat(b';') && self.peek()? != b'}' {
                 return None;
             }
@@ -74,18 +76,18 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
     }
 
     /// Reads `name =`, `["name"] =` or `[1] =`.
-    fn key(&mut self) -> Option<&'a str> {
+    fn read_key(&mut self) -> Option<&'a str> {
         let key = if self.eat(b'[') {
-            let key = self.string().or_else(|| self.word())?;
+            let key = self.read_string().or_else(|| self.read_word())?;
             self.eat(b']').then_some(key)?
         } else {
-            self.word()?
+            self.read_word()?
         };
         self.eat(b'=').then_some(key)
     }
 
     /// Reads a name or a number.
-    fn word(&mut self) -> Option<&'a str> {
+    fn read_word(&mut self) -> Option<&'a str> {
         self.peek()?;
         let end = self
             .rest
@@ -98,7 +100,7 @@ impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
     }
 
     /// Reads a quoted string. Escapes stay as they are written: no valid name has one.
-    fn string(&mut self) -> Option<&'a str> {
+    fn read_string(&mut self) -> Option<&'a str> {
         let quote = self.peek().filter(|b| matches!(b, b'"' | b'\''))?;
         let mut end = 1;
         loop {

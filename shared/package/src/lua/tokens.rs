@@ -4,10 +4,13 @@ use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token<'a> {
+    /// An identifier or a keyword.
     Name(&'a str),
+    /// A string literal, with its escapes decoded.
     Text(String),
     Assign,
     Concat,
+    /// Punctuation, such as a bracket, a comma or a dot.
     Sign(u8),
     /// Numbers and operators.
     Other,
@@ -22,34 +25,33 @@ pub struct Span {
 }
 
 /// The tokens, and the span of each.
+// RENAME: tokenize
 pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
-    let mut found = Vec::new();
+    let mut tokens = Vec::new();
     let mut spans = Vec::new();
     let mut line = 1;
     let mut rest = source;
+    // Skip a shebang line.
     if rest.starts_with(b"#") {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];
     }
 
     while let Some(&first) = rest.first() {
-        let (token, used) = match first {
+        let (token, len) = match first {
             b if b.is_ascii_whitespace() => (None, 1),
-            b'-' if rest.starts_with(b"--") => (None, comment(rest)),
-            b'[' => match long(rest) {
-                Some((text, used)) => (Some(Token::Text(text)), used),
+            b'-' if rest.starts_with(b"--") => (None, comment_len(rest)),
+            b'[' => match read_long_string(rest) {
+                Some((text, len)) => (Some(Token::Text(text)), len),
                 None => (Some(Token::Sign(b'[')), 1),
             },
-            b'"' | b'\'' => quoted(rest),
+            b'"' | b'\'' => read_quoted_string(rest),
             b if b.is_ascii_alphabetic() || b == b'_' => {
-                let used = word(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
-                (
-                    std::str::from_utf8(&rest[..used]).ok().map(Token::Name),
-                    used,
-                )
+                let len = count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
+                (std::str::from_utf8(&rest[..len]).ok().map(Token::Name), len)
             }
             b if b.is_ascii_digit() => (
                 Some(Token::Other),
-                word(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
+                count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
             ),
             b'.' if rest.starts_with(b"...") => (Some(Token::Other), 3),
             b'.' if rest.starts_with(b"..") => (Some(Token::Concat), 2),
@@ -60,47 +62,46 @@ pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
         };
 
         if let Some(token) = token {
-            found.push(token);
+            tokens.push(token);
             let start = source.len() - rest.len();
             spans.push(Span {
                 line,
-                bytes: start..start + used,
+                bytes: start..start + len,
             });
         }
-        line += rest[..used].iter().filter(|b| **b == b'\n').count();
-        rest = &rest[used..];
+        line += rest[..len].iter().filter(|b| **b == b'\n').count();
+        rest = &rest[len..];
     }
-    (found, spans)
+    (tokens, spans)
 }
 
-fn word(source: &[u8], part: impl Fn(u8) -> bool) -> usize {
+fn count_while(source: &[u8], predicate: impl Fn(u8) -> bool) -> usize {
     source
         .iter()
-        .position(|b| !part(*b))
+        .position(|b| !predicate(*b))
         .unwrap_or(source.len())
 }
 
 /// Length of the comment that `source` begins with.
-fn comment(source: &[u8]) -> usize {
-    match long(&source[2..]) {
-        Some((_, used)) => 2 + used,
-        None => word(source, |b| b != b'\n'),
+fn comment_len(source: &[u8]) -> usize {
+    match read_long_string(&source[2..]) {
+        Some((_, len)) => 2 + len,
+        None => count_while(source, |b| b != b'\n'),
     }
 }
 
 /// `[[…]]`, `[=[…]=]` and so on; an unclosed one reaches to the end of the source.
-fn long(source: &[u8]) -> Option<(String, usize)> {
-    let level = word(source.get(1..)?, |b| b == b'=');
+fn read_long_string(source: &[u8]) -> Option<(String, usize)> {
+    let level = count_while(source.get(1..)?, |b| b == b'=');
     if source.first() != Some(&b'[') || source.get(1 + level) != Some(&b'[') {
         return None;
     }
     let start = level + 2;
-    let mut close = vec![b'='; level + 2];
-    (close[0], close[level + 1]) = (b']', b']');
-    let found = source[start..]
+    let close = format!("]{}]", "=".repeat(level)).into_bytes();
+    let close_offset = source[start..]
         .windows(close.len())
         .position(|w| w == close);
-    let end = found.map_or(source.len(), |n| start + n);
+    let end = close_offset.map_or(source.len(), |n| start + n);
     let text = String::from_utf8_lossy(&source[start..end]);
     // A line break right after the bracket does not belong to the string.
     let text = text
@@ -108,11 +109,14 @@ fn long(source: &[u8]) -> Option<(String, usize)> {
         .or_else(|| text.strip_prefix('\n'))
         .unwrap_or(&text)
         .to_owned();
-    Some((text, found.map_or(source.len(), |_| end + close.len())))
+    Some((
+        text,
+        close_offset.map_or(source.len(), |_| end + close.len()),
+    ))
 }
 
 /// A quoted string; one that does not end on its line is no string.
-fn quoted(source: &[u8]) -> (Option<Token<'_>>, usize) {
+fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
     let quote = source[0];
     let mut text = Vec::new();
     let mut at = 1;
@@ -130,15 +134,15 @@ fn quoted(source: &[u8]) -> (Option<Token<'_>>, usize) {
                     b'n' => text.push(b'\n'),
                     b't' => text.push(b'\t'),
                     b'r' => text.push(b'\r'),
+                    // Up to three decimal digits give the value of one byte.
                     b'0'..=b'9' => {
-                        let digits = word(&source[at - 1..source.len().min(at + 2)], |b| {
-                            b.is_ascii_digit()
-                        });
-                        let code = source[at - 1..at - 1 + digits]
+                        let rest = &source[at - 1..source.len().min(at + 2)];
+                        let digits = &rest[..count_while(rest, |b| b.is_ascii_digit())];
+                        let code = digits
                             .iter()
-                            .fold(0u32, |n, d| n * 10 + u32::from(d - b'0'));
+                            .fold(0u32, |code, digit| code * 10 + u32::from(digit - b'0'));
                         text.push(u8::try_from(code).unwrap_or(b'?'));
-                        at += digits - 1;
+                        at += digits.len() - 1;
                     }
                     other => text.push(other),
                 }

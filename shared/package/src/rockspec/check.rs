@@ -1,7 +1,11 @@
 //! Checks that a rockspec has the fields that LuaRocks accepts in its format.
 
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use self::Shape::{Bool, Fields, Open, Table, Text, Texts};
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{refused, shown};
+use crate::error::{quote_name, refused};
 
 /// What a field may hold.
 #[derive(Clone, Copy)]
@@ -17,12 +21,9 @@ enum Shape {
     /// Any table.
     Table,
 }
-use Shape::{Bool, Fields, Open, Table, Text, Texts};
-use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 
 /// (field, what it holds, the first format that has it)
-const TOP: &[(&str, Shape, Format)] = &[
+const TOP_LEVEL_FIELDS: &[(&str, Shape, Format)] = &[
     ("rockspec_format", Text, V1_0),
     ("package", Text, V1_0),
     ("version", Text, V1_0),
@@ -78,6 +79,7 @@ const BUILD: &[(&str, Shape)] = &[
     ("copy_directories", Texts),
 ];
 
+/// The major and minor number of `rockspec_format`.
 type Format = (u32, u32);
 const V1_0: Format = (1, 0);
 const V3_0: Format = (3, 0);
@@ -85,13 +87,18 @@ const NEWEST: Format = (3, 1);
 
 /// # Errors
 /// `ROCKSPEC_INVALID`, in LuaRocks's terms.
-pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault> {
+pub(super) fn check_fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault> {
     let file = format!("{stem}.rockspec");
-    let invalid = |why: String| refused(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
+    let invalid = |why: String| {
+        refused(
+            Code::ROCKSPEC_INVALID,
+            format!("{}: {why}", quote_name(&file)),
+        )
+    };
 
     let format = match globals.get("rockspec_format") {
         None => V1_0,
-        Some(value) => value.text().and_then(parse).ok_or_else(|| {
+        Some(value) => value.text().and_then(parse_format).ok_or_else(|| {
             invalid(
                 "rockspec_format is not the version of a rockspec format, such as \"3.0\"".into(),
             )
@@ -104,26 +111,27 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault>
         )));
     }
 
-    let known = |name: &str| {
-        TOP.iter()
+    let find_field = |name: &str| {
+        TOP_LEVEL_FIELDS
+            .iter()
             .find(|(n, _, since)| *n == name && *since <= format)
     };
-    if let Some(name) = globals.undefined.iter().find(|n| known(n).is_none()) {
+    if let Some(name) = globals.undefined.iter().find(|n| find_field(n).is_none()) {
         return Err(invalid(format!(
             "it reads {}, which is not defined in a rockspec",
-            shown(name)
+            quote_name(name)
         )));
     }
     for (name, value) in &globals.globals {
-        let Some((_, shape, _)) = known(name) else {
+        let Some((_, shape, _)) = find_field(name) else {
             return Err(invalid(format!(
                 "unknown field {} in rockspec format {}.{}",
-                shown(name),
+                quote_name(name),
                 format.0,
                 format.1
             )));
         };
-        fits(name, value, *shape).map_err(&invalid)?;
+        check_shape(name, value, *shape).map_err(&invalid)?;
     }
 
     let missing = |field: &str| invalid(format!("the field {field} is missing"));
@@ -145,13 +153,13 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault>
     if !is_rock_version(version) {
         return Err(invalid(format!(
             "{} is not VERSION-REVISION, such as 1.0.0-1",
-            shown(version)
+            quote_name(version)
         )));
     }
     Ok(())
 }
 
-fn parse(text: &str) -> Option<Format> {
+fn parse_format(text: &str) -> Option<Format> {
     let (major, minor) = text.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
@@ -167,37 +175,49 @@ fn is_rock_version(text: &str) -> bool {
     })
 }
 
-fn fits(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
-    let wrong = |wanted: &str| Err(format!("{name} is a {}, not a {wanted}", value.kind()));
-    let (entries, fields, open) = match (shape, value) {
-        (Text, Value::Text(_)) | (Bool, Value::Bool(_)) | (Table, Value::Table(_)) => return Ok(()),
-        (Text, _) => return wrong("string"),
-        (Bool, _) => return wrong("boolean"),
-        (Texts, Value::Table(entries)) => {
-            let bad = entries
-                .iter()
-                .find(|(k, v)| v.text().is_none() && *k != Key::Name("platforms".into()));
-            return match bad {
-                Some((_, v)) => Err(format!(
-                    "{name} contains a {}, but only strings are allowed",
-                    v.kind()
-                )),
-                None => Ok(()),
-            };
+fn check_shape(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
+    let wrong_type = |wanted: &str| Err(format!("{name} is a {}, not a {wanted}", value.kind()));
+    match (shape, value) {
+        (Text, Value::Text(_)) | (Bool, Value::Bool(_)) | (Table, Value::Table(_)) => Ok(()),
+        (Text, _) => wrong_type("string"),
+        (Bool, _) => wrong_type("boolean"),
+        (Texts, Value::Table(entries)) => check_strings(name, entries),
+        (Fields(fields) | Open(fields), Value::Table(entries)) => {
+            let allows_unknown = matches!(shape, Open(_));
+            check_table(name, entries, fields, allows_unknown)
         }
-        (Fields(fields), Value::Table(entries)) => (entries, fields, false),
-        (Open(fields), Value::Table(entries)) => (entries, fields, true),
-        _ => return wrong("table"),
-    };
+        _ => wrong_type("table"),
+    }
+}
+
+/// Only `platforms`, which holds overrides for each system, may be something other than a string.
+fn check_strings(name: &str, entries: &[(Key, Value)]) -> Result<(), String> {
+    for (key, value) in entries {
+        if value.text().is_none() && *key != Key::Name("platforms".into()) {
+            return Err(format!(
+                "{name} contains a {}, but only strings are allowed",
+                value.kind()
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_table(
+    name: &str,
+    entries: &[(Key, Value)],
+    fields: &[(&str, Shape)],
+    allows_unknown: bool,
+) -> Result<(), String> {
     for (key, value) in entries {
         let field = match key {
             Key::Name(field) => field.clone(),
             Key::Index(at) => at.to_string(),
         };
         match fields.iter().find(|(f, _)| *f == field) {
-            Some((_, shape)) => fits(&format!("{name}.{field}"), value, *shape)?,
-            None if open => {}
-            None => return Err(format!("unknown field {} in {name}", shown(&field))),
+            Some((_, shape)) => check_shape(&format!("{name}.{field}"), value, *shape)?,
+            None if allows_unknown => {}
+            None => return Err(format!("unknown field {} in {name}", quote_name(&field))),
         }
     }
     Ok(())

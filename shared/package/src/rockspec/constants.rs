@@ -9,7 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{refused, shown};
+use crate::error::{quote_name, refused};
 use crate::lua::{Span, Token, tokens};
 
 /// Bytes of a rockspec. Its tokens take some fifty times as much memory.
@@ -25,7 +25,8 @@ const KEYWORDS: [&str; 21] = [
 /// # Errors
 /// `ROCKSPEC_UNREAD`, with the first line that needs Lua.
 pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
-    let unread = |why: String| refused(Code::ROCKSPEC_UNREAD, format!("{} {why}", shown(name)));
+    let unread =
+        |why: String| refused(Code::ROCKSPEC_UNREAD, format!("{} {why}", quote_name(name)));
     if source.len() > MAX_SOURCE {
         return Err(unread(format!(
             "has more than {MAX_SOURCE} bytes, too many to read without Lua"
@@ -40,7 +41,7 @@ pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> 
         ..Reader::default()
     };
     while reader.at < tokens.len() {
-        if reader.statement().is_none() {
+        if reader.read_statement().is_none() {
             let line = spans
                 .get(reader.at)
                 .or(spans.last())
@@ -60,6 +61,8 @@ pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> 
     })
 }
 
+/// A recursive-descent evaluator, with one method for each level of precedence. A method returns
+/// `None` for anything that needs Lua.
 #[derive(Default)]
 struct Reader<'a> {
     source: &'a [u8],
@@ -68,34 +71,39 @@ struct Reader<'a> {
     /// Index of the next token.
     at: usize,
     depth: usize,
-    copied: usize,
+    copied_bytes: usize,
     locals: BTreeMap<&'a str, Value>,
     globals: BTreeMap<&'a str, Value>,
 }
 
 impl<'a> Reader<'a> {
-    fn statement(&mut self) -> Option<()> {
+    fn read_statement(&mut self) -> Option<()> {
         let is_local = self.eat("local");
-        let name = self.name()?;
+        let name = self.read_name()?;
         self.expect("=")?;
-        let value = self.expression()?;
+        let value = self.read_expression()?;
         self.eat(";");
 
         let is_local = is_local || self.locals.contains_key(name);
-        if is_local {
+        let scope = if is_local {
             &mut self.locals
         } else {
             &mut self.globals
-        }
-        .insert(name, value);
+        };
+        scope.insert(name, value);
         Some(())
     }
 
-    fn expression(&mut self) -> Option<Value> {
-        self.depth = Some(self.depth + 1).filter(|depth| *depth <= MAX_DEPTH)?;
-        let mut value = self.conjunction()?;
+    fn read_expression(&mut self) -> Option<Value> {
+        self.depth += 1;
+        if self.depth > MAX_DEPTH {
+            return None;
+        }
+
+        // There is no `nil` here, so `false` is the only falsy value.
+        let mut value = self.read_conjunction()?;
         while self.eat("or") {
-            let other = self.conjunction()?;
+            let other = self.read_conjunction()?;
             if value == Value::Bool(false) {
                 value = other;
             }
@@ -104,10 +112,10 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    fn conjunction(&mut self) -> Option<Value> {
-        let mut value = self.comparison()?;
+    fn read_conjunction(&mut self) -> Option<Value> {
+        let mut value = self.read_comparison()?;
         while self.eat("and") {
-            let other = self.comparison()?;
+            let other = self.read_comparison()?;
             if value != Value::Bool(false) {
                 value = other;
             }
@@ -115,90 +123,84 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    fn comparison(&mut self) -> Option<Value> {
-        let left = self.concatenation()?;
+    fn read_comparison(&mut self) -> Option<Value> {
+        let left = self.read_concatenation()?;
         if !self.eat("==") {
             return Some(left);
         }
-        Some(Value::Bool(left.text()? == self.concatenation()?.text()?))
+        Some(Value::Bool(
+            left.text()? == self.read_concatenation()?.text()?,
+        ))
     }
 
-    fn concatenation(&mut self) -> Option<Value> {
+    fn read_concatenation(&mut self) -> Option<Value> {
         let text = |value| match value {
             Value::Text(text) => Some(text),
             Value::Number(number) => Some(number.to_string()),
             _ => None,
         };
-        let mut value = self.operand()?;
+        let mut value = self.read_operand()?;
         while self.eat("..") {
-            value = Value::Text(text(value)? + &text(self.operand()?)?);
+            value = Value::Text(text(value)? + &text(self.read_operand()?)?);
         }
         Some(value)
     }
 
-    fn operand(&mut self) -> Option<Value> {
+    fn read_operand(&mut self) -> Option<Value> {
         if self.eat("{") {
-            return self.table();
+            return self.read_table();
         }
         if self.eat("(") {
-            let value = self.expression()?;
+            let value = self.read_expression()?;
             return self.expect(")").map(|()| value);
         }
 
-        let written = self.written(self.at)?;
+        let token_text = self.token_text(self.at)?;
         let value = match self.tokens.get(self.at)? {
-            // The tokenizer does not decode the other escapes exactly.
-            Token::Text(text)
-                if written
-                    .windows(2)
-                    .all(|w| w[0] != b'\\' || b"nrt\\\"'".contains(&w[1])) =>
-            {
-                Value::Text(text.clone())
-            }
+            Token::Text(text) if has_only_simple_escapes(token_text) => Value::Text(text.clone()),
             Token::Name("true") => Value::Bool(true),
             Token::Name("false") => Value::Bool(false),
             Token::Name(name) => {
                 let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
-                self.copied =
-                    Some(self.copied + size(value)).filter(|copied| *copied <= MAX_COPIED)?;
+                self.copied_bytes += size(value);
+                if self.copied_bytes > MAX_COPIED {
+                    return None;
+                }
                 value.clone()
             }
-            _ => Value::Number(
-                std::str::from_utf8(written)
-                    .ok()?
-                    .parse::<u32>()
-                    .ok()?
-                    .into(),
-            ),
+            _ => {
+                let number: u32 = std::str::from_utf8(token_text).ok()?.parse().ok()?;
+                Value::Number(number.into())
+            }
         };
         self.at += 1;
         Some(value)
     }
 
-    fn table(&mut self) -> Option<Value> {
+    fn read_table(&mut self) -> Option<Value> {
         let mut list = Vec::new();
         let mut fields = BTreeMap::new();
         while !self.eat("}") {
             let key = if self.eat("[") {
-                let key = self.expression()?.text()?.to_owned();
+                let key = self.read_expression()?.text()?.to_owned();
                 self.expect("]")?;
                 Some(key)
-            } else if self.written(self.at + 1) == Some(b"=") {
-                Some(self.name()?.to_owned())
+            } else if self.token_text(self.at + 1) == Some(b"=") {
+                Some(self.read_name()?.to_owned())
             } else {
                 None
             };
 
             if let Some(key) = key {
                 self.expect("=")?;
-                let value = self.expression()?;
+                let value = self.read_expression()?;
                 // Lua does not define which of two values for one key counts.
                 if fields.get(&key).is_some_and(|first| *first != value) {
                     return None;
                 }
                 fields.insert(key, value);
             } else {
-                list.push(self.expression()?);
+                list.push(self.read_expression()?);
             }
 
             if !self.eat(",") && !self.eat(";") {
@@ -208,17 +210,13 @@ impl<'a> Reader<'a> {
         }
 
         let list = (1..).map(Key::Index).zip(list);
-        Some(Value::Table(
-            list.chain(
-                fields
-                    .into_iter()
-                    .map(|(key, value)| (Key::Name(key), value)),
-            )
-            .collect(),
-        ))
+        let fields = fields
+            .into_iter()
+            .map(|(key, value)| (Key::Name(key), value));
+        Some(Value::Table(list.chain(fields).collect()))
     }
 
-    fn name(&mut self) -> Option<&'a str> {
+    fn read_name(&mut self) -> Option<&'a str> {
         match self.tokens.get(self.at)? {
             Token::Name(name) if !KEYWORDS.contains(name) => {
                 self.at += 1;
@@ -228,12 +226,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn written(&self, token: usize) -> Option<&'a [u8]> {
+    fn token_text(&self, token: usize) -> Option<&'a [u8]> {
         self.source.get(self.spans.get(token)?.bytes.clone())
     }
 
     fn eat(&mut self, word: &str) -> bool {
-        let is_next = self.written(self.at) == Some(word.as_bytes());
+        let is_next = self.token_text(self.at) == Some(word.as_bytes());
         self.at += usize::from(is_next);
         is_next
     }
@@ -241,6 +239,13 @@ impl<'a> Reader<'a> {
     fn expect(&mut self, word: &str) -> Option<()> {
         self.eat(word).then_some(())
     }
+}
+
+/// The tokenizer does not decode the other escapes exactly.
+fn has_only_simple_escapes(literal: &[u8]) -> bool {
+    literal
+        .windows(2)
+        .all(|pair| pair[0] != b'\\' || b"nrt\\\"'".contains(&pair[1]))
 }
 
 /// Roughly the bytes of a copy.

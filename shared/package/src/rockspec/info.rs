@@ -3,8 +3,10 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::{Evaluator, Rockspec, Value, for_linux};
-use crate::error::{refused, shown};
+use super::{Evaluator, Rockspec, RockspecGlobals, Value, for_linux};
+use crate::error::{quote_name, refused};
+
+const MAX_LICENSE_CHARS: usize = 80;
 
 #[derive(Clone, Debug)]
 pub struct RockspecInfo {
@@ -45,6 +47,7 @@ impl RockspecInfo {
         let globals = lua.evaluate(file, text)?;
         let spec = Rockspec::of("", file.strip_suffix(".rockspec").unwrap_or(file), &globals)?;
 
+        // The last value wins, because those for a platform override the general one.
         let source = |key: &str| {
             for_linux(globals.get("source"))
                 .filter_map(|part| part.get(key)?.text())
@@ -58,26 +61,9 @@ impl RockspecInfo {
         let native = spec.native.map(|module| {
             refused(
                 Code::NATIVE_NOT_ALLOWED,
-                format!("its module {} is built from C", shown(&module)),
+                format!("its module {} is built from C", quote_name(&module)),
             )
         });
-        let has = |field: &&str| {
-            for_linux(globals.get("build")).any(|build| {
-                build
-                    .get(field)
-                    .and_then(Value::table)
-                    .is_some_and(|entries| !entries.is_empty())
-            })
-        };
-        let changes = ["patches", "extra_files"]
-            .into_iter()
-            .find(has)
-            .map(|field| {
-                refused(
-                    Code::ROCKSPEC_BUILD_TYPE,
-                    format!("its rockspec changes the sources with build.{field}"),
-                )
-            });
 
         Ok(Self {
             name: spec.package.to_lowercase(),
@@ -86,7 +72,7 @@ impl RockspecInfo {
                 .unwrap_or_default()
                 .chars()
                 .filter(|c| !c.is_control())
-                .take(80)
+                .take(MAX_LICENSE_CHARS)
                 .collect(),
             dependencies: spec.dependencies,
             source: RockSource {
@@ -97,7 +83,18 @@ impl RockspecInfo {
                 reference: source("tag").or_else(|| source("branch")),
             },
             files: spec.modules.into_iter().map(|(_, file)| file).collect(),
-            needs_build: native.or(spec.refusal).or(changes),
+            needs_build: native.or(spec.refusal).or(find_source_changes(&globals)),
         })
     }
+}
+
+/// An error if the rockspec patches its sources or adds files to them.
+fn find_source_changes(globals: &RockspecGlobals) -> Option<Fault> {
+    let field = ["patches", "extra_files"].into_iter().find(|field| {
+        for_linux(globals.get("build"))
+            .filter_map(|build| build.get(field)?.table())
+            .any(|entries| !entries.is_empty())
+    })?;
+    let message = format!("its rockspec changes the sources with build.{field}");
+    Some(refused(Code::ROCKSPEC_BUILD_TYPE, message))
 }

@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 
 use super::value::{Key, RockspecGlobals, Value};
 use super::{Rockspec, for_linux};
-use crate::error::{refused, shown};
+use crate::error::{quote_name, refused};
 use crate::path;
 
 /// Fields of a rockspec that people put into `build`, where LuaRocks ignores them.
@@ -15,24 +15,28 @@ const MISPLACED: [&str; 4] = [
     "supported_platforms",
 ];
 
+/// Fills in the modules of `spec`. Also records mistakes, and why kctl cannot follow a rockspec
+/// that runs commands.
 pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let empty = Value::Table(Vec::new());
     let build = globals.get("build").unwrap_or(&empty);
-    let kind = build.get("type").and_then(Value::text).unwrap_or("builtin");
-    if !matches!(kind, "builtin" | "module" | "none") {
+    let build_type = build.get("type").and_then(Value::text).unwrap_or("builtin");
+    if !matches!(build_type, "builtin" | "module" | "none") {
         let message = format!(
             "{}.rockspec builds with {}, which runs commands",
             spec.stem,
-            shown(kind)
+            quote_name(build_type)
         );
         spec.refusal = Some(refused(Code::ROCKSPEC_BUILD_TYPE, message));
     }
 
-    let is_new = globals
+    let is_format_3 = globals
         .get("rockspec_format")
         .and_then(Value::text)
         .is_some_and(|f| f.starts_with("3."));
-    spec.detects = is_new && matches!(kind, "builtin" | "module") && build.get("modules").is_none();
+    spec.autodetects_modules =
+        is_format_3 && matches!(build_type, "builtin" | "module") && build.get("modules").is_none();
+
     let hooks = globals
         .get("hooks")
         .and_then(Value::table)
@@ -47,19 +51,23 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         spec.oddities.push((Code::ROCKSPEC_MISPLACED, message));
     }
 
-    for part in for_linux(Some(build)) {
+    for section in for_linux(Some(build)) {
         // `none` copies nothing of build.modules.
-        let modules = part.get("modules").filter(|_| kind != "none");
-        let install = part.get("install").and_then(|i| i.get("lua"));
-        let copied = part
+        let modules = if build_type == "none" {
+            None
+        } else {
+            section.get("modules")
+        };
+        let install = section.get("install").and_then(|i| i.get("lua"));
+        let copied_dirs = section
             .get("copy_directories")
             .and_then(Value::table)
             .unwrap_or_default();
-        if copied
+        if copied_dirs
             .iter()
             .any(|(_, directory)| directory.text() == Some("lua"))
         {
-            spec.unnamed.push("lua/".into());
+            spec.unnamed_files.push("lua/".into());
         }
         for list in [modules, install].into_iter().flatten() {
             if list.table().is_none() {
@@ -67,13 +75,14 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
                 spec.oddities.push((Code::ROCKSPEC_MODULES, message));
             }
             for (key, value) in list.table().unwrap_or_default() {
-                add(spec, key, value);
+                add_module(spec, key, value);
             }
         }
     }
 }
 
-fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
+/// Adds one entry of `build.modules` or `build.install.lua`.
+fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
     // A table is LuaRocks's way to name sources of a C module; one Lua file in it is a common mistake.
     let sources = value.get("sources").unwrap_or(value);
     let files: Vec<&str> = match sources {
@@ -85,19 +94,21 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
     let file = match files.as_slice() {
         [file] if file.ends_with(".lua") => *file,
         files => {
-            if let (Key::Name(name), true) = (key, files.iter().any(|f| f.ends_with(".c"))) {
+            if let Key::Name(name) = key
+                && files.iter().any(|file| file.ends_with(".c"))
+            {
                 spec.native = Some(name.clone());
             }
-            return spec
-                .unnamed
+            spec.unnamed_files
                 .extend(files.iter().map(|file| (*file).to_owned()));
+            return;
         }
     };
 
     let module = match key {
         Key::Name(name) => name.replace('/', "."),
         // In a list of files, the path of a file gives the name of its module.
-        Key::Index(_) => match path::canonical(file) {
+        Key::Index(_) => match path::split_plugin_path(file) {
             Some(place) => {
                 let rest = place
                     .rest
@@ -107,7 +118,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
                 let rest = rest.strip_suffix(".init").unwrap_or(&rest);
                 format!("kong.plugins.{}.{rest}", place.name)
             }
-            None => return spec.unnamed.push(file.to_owned()),
+            None => return spec.unnamed_files.push(file.to_owned()),
         },
     };
 

@@ -1,3 +1,5 @@
+//! Checks rockspecs that are given as already evaluated globals, so no Lua runs here.
+
 use kctl_shared::fault::Fault;
 
 use super::*;
@@ -24,7 +26,7 @@ fn list(items: &[&str]) -> Value {
     )
 }
 
-/// A good rockspec with some globals replaced or added.
+/// A valid rockspec with some globals replaced or added; `None` removes one.
 fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
     let mut globals = vec![
         ("package".to_owned(), text("kong-plugin-x")),
@@ -80,6 +82,10 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
         assert_eq!(error.code, Code::ROCKSPEC_INVALID, "{field}: {value:?}");
         assert!(!error.hint.is_empty());
     }
+}
+
+#[test]
+fn reading_an_undefined_variable_is_rejected() {
     let undefined = RockspecGlobals {
         undefined: vec!["os".into()],
         ..globals(&[])
@@ -90,6 +96,10 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
             .code,
         Code::ROCKSPEC_INVALID
     );
+}
+
+#[test]
+fn format_3_has_more_fields_and_needs_no_build() {
     for format in ["3.0", "3.1"] {
         let changes = [
             ("rockspec_format", Some(text(format))),
@@ -102,7 +112,7 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
 }
 
 #[test]
-fn commands_are_never_run() {
+fn build_commands_and_hooks_are_refused() {
     for kind in ["make", "cmake", "command", "rust-mlua"] {
         let spec = read(&[("build", Some(table(&[("type", text(kind))])))]).unwrap();
         assert_eq!(
@@ -136,16 +146,16 @@ fn the_file_name_must_match_the_package() {
     );
 }
 
+/// The files of the plugin `x` with this `build`, each as "INSTALLED_PATH SOURCE".
+fn modules(build: &[(&str, Value)]) -> Vec<String> {
+    let spec = read(&[("build", Some(table(build)))]).unwrap();
+    spec.files("x")
+        .map(|(to, from)| format!("{to} {from}"))
+        .collect()
+}
+
 #[test]
-fn modules_in_every_form() {
-    let modules = |build: &[(&str, Value)]| {
-        let spec = read(&[("build", Some(table(build)))]).unwrap();
-        let files: Vec<_> = spec
-            .files("x")
-            .map(|(to, from)| format!("{to} {from}"))
-            .collect();
-        files
-    };
+fn named_modules_are_read_from_modules_and_from_install() {
     let pairs = table(&[
         ("kong.plugins.x.handler", text("src/handler.lua")),
         ("kong/plugins/x/schema", text("./src/schema.lua")),
@@ -165,6 +175,10 @@ fn modules_in_every_form() {
         modules(&[("type", text("none")), ("install", install)]),
         all
     );
+}
+
+#[test]
+fn modules_in_a_list_are_named_after_their_paths() {
     let listed = list(&[
         "kong/plugins/x/handler.lua",
         "lua/kong/plugins/x/sub/init.lua",
@@ -177,6 +191,10 @@ fn modules_in_every_form() {
             "sub/init.lua lua/kong/plugins/x/sub/init.lua"
         ]
     );
+}
+
+#[test]
+fn a_table_with_one_lua_source_is_a_module() {
     let sources = table(&[
         ("kong.plugins.x.handler", list(&["h.lua"])),
         (
@@ -189,6 +207,10 @@ fn modules_in_every_form() {
         modules(&[("modules", sources)]),
         ["handler.lua h.lua", "schema.lua s.lua"]
     );
+}
+
+#[test]
+fn a_module_for_linux_replaces_the_general_one() {
     let general = table(&[("kong.plugins.x.handler", text("a.lua"))]);
     let linux = table(&[(
         "modules",
@@ -202,6 +224,10 @@ fn modules_in_every_form() {
         modules(&[("modules", general), ("platforms", platforms)]),
         ["handler.lua b.lua"]
     );
+}
+
+#[test]
+fn modules_that_are_no_table_are_ignored() {
     assert_eq!(modules(&[("modules", text("src"))]), [""; 0]);
 }
 
@@ -215,19 +241,12 @@ fn misplaced_fields_are_reported() {
 }
 
 #[test]
-fn newer_versions() {
-    let of = |version: &str| Rockspec {
-        version: version.into(),
-        ..read(&[]).unwrap()
-    };
+fn numbers_in_versions_are_compared_as_numbers() {
     for (newer, older) in [
         ("1.10.0-1", "1.9.0-1"),
         ("1.0-2", "1.0-1"),
         ("2-1", "1.9-9"),
     ] {
-        assert!(
-            version_key(&of(newer).version) > version_key(&of(older).version),
-            "{newer} {older}"
-        );
+        assert!(version_key(newer) > version_key(older), "{newer} {older}");
     }
 }

@@ -1,4 +1,5 @@
-//! Writes archives by hand, so that they can contain wrong data.
+//! Fixtures of the packing tests: the sample plugin `probe`, an evaluator for rockspecs, and writers
+//! for tar and zip. The writers work byte by byte, so that archives can contain wrong data.
 
 use std::fs;
 use std::io::Write as _;
@@ -61,7 +62,7 @@ impl Evaluator for Lua {
             .set_environment(globals.clone())
             .exec()
             .map_err(invalid)?;
-        let all = plain(&mlua::Value::Table(globals));
+        let all = convert_value(&mlua::Value::Table(globals));
         let named = |(key, value)| match key {
             Key::Name(name) => Some((name, value)),
             Key::Index(_) => None,
@@ -77,7 +78,7 @@ impl Evaluator for Lua {
     }
 }
 
-fn plain(value: &mlua::Value) -> Value {
+fn convert_value(value: &mlua::Value) -> Value {
     match value {
         mlua::Value::String(text) => Value::Text(text.to_string_lossy()),
         mlua::Value::Boolean(flag) => Value::Bool(*flag),
@@ -88,7 +89,7 @@ fn plain(value: &mlua::Value) -> Value {
                     mlua::Value::Integer(n) => Key::Index(n),
                     key => Key::Name(key.to_string().unwrap()),
                 };
-                (key, plain(&value))
+                (key, convert_value(&value))
             });
             Value::Table(entries.collect())
         }
@@ -140,10 +141,25 @@ pub fn zeros_gz(mib: usize) -> Vec<u8> {
     gz(&vec![0; MEMBER << 20]).repeat(mib.div_ceil(MEMBER))
 }
 
+/// The types of tar entries.
+pub mod entry_type {
+    pub const HARD_LINK: u8 = b'1';
+    pub const SYMLINK: u8 = b'2';
+    pub const CHAR_DEVICE: u8 = b'3';
+    pub const BLOCK_DEVICE: u8 = b'4';
+    pub const DIRECTORY: u8 = b'5';
+    pub const FIFO: u8 = b'6';
+    pub const GNU_SPARSE: u8 = b'S';
+    pub const GNU_LONG_NAME: u8 = b'L';
+    pub const PAX: u8 = b'x';
+    pub const PAX_GLOBAL: u8 = b'g';
+}
+
+/// Builds a tar, entry by entry.
 #[derive(Clone, Default)]
 pub struct Tar(pub Vec<u8>);
 
-/// One tar header, all fields free.
+/// One tar header. Nothing validates its fields.
 #[derive(Clone)]
 pub struct Header<'a> {
     pub name: &'a [u8],
@@ -165,25 +181,28 @@ impl<'a> Header<'a> {
     }
 
     pub fn bytes(&self) -> [u8; 512] {
-        let mut b = [0; 512];
-        b[..self.name.len()].copy_from_slice(self.name);
-        b[100..108].copy_from_slice(format!("{:07o}\0", self.mode).as_bytes());
-        b[108..116].copy_from_slice(b"0000000\0");
-        b[116..124].copy_from_slice(b"0000000\0");
+        let mut bytes = [0; 512];
+        bytes[..self.name.len()].copy_from_slice(self.name);
+        bytes[100..108].copy_from_slice(format!("{:07o}\0", self.mode).as_bytes());
+        bytes[108..116].copy_from_slice(b"0000000\0"); // User.
+        bytes[116..124].copy_from_slice(b"0000000\0"); // Group.
         if self.size < 1 << 33 {
-            b[124..136].copy_from_slice(format!("{:011o}\0", self.size).as_bytes());
+            bytes[124..136].copy_from_slice(format!("{:011o}\0", self.size).as_bytes());
         } else {
-            b[124] = 0x80;
-            b[128..136].copy_from_slice(&self.size.to_be_bytes());
+            // Too large for 11 octal digits: GNU's binary form.
+            bytes[124] = 0x80;
+            bytes[128..136].copy_from_slice(&self.size.to_be_bytes());
         }
-        b[136..148].copy_from_slice(b"00000000000\0");
-        b[156] = self.kind;
-        b[157..157 + self.link.len()].copy_from_slice(self.link);
-        b[257..265].copy_from_slice(b"ustar\x0000");
-        b[148..156].copy_from_slice(b"        ");
-        let sum: u32 = b.iter().map(|b| u32::from(*b)).sum();
-        b[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
-        b
+        bytes[136..148].copy_from_slice(b"00000000000\0"); // Modification time.
+        bytes[156] = self.kind;
+        bytes[157..157 + self.link.len()].copy_from_slice(self.link);
+        bytes[257..265].copy_from_slice(b"ustar\x0000");
+
+        // The checksum is computed with blanks in its own field.
+        bytes[148..156].copy_from_slice(b"        ");
+        let sum: u32 = bytes.iter().copied().map(u32::from).sum();
+        bytes[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
+        bytes
     }
 }
 
@@ -216,7 +235,7 @@ impl Tar {
     }
 
     /// An entry without content, of any type.
-    pub fn odd(self, name: &[u8], kind: u8, link: &[u8]) -> Self {
+    pub fn empty_entry(self, name: &[u8], kind: u8, link: &[u8]) -> Self {
         self.header(&Header {
             kind,
             link,
@@ -234,7 +253,7 @@ impl Tar {
     }
 
     pub fn pax(self, key: &str, value: &[u8]) -> Self {
-        self.extension(b'x', &record(key, value))
+        self.extension(entry_type::PAX, &record(key, value))
     }
 
     pub fn end(mut self) -> Vec<u8> {
@@ -251,13 +270,13 @@ impl Tar {
 pub fn record(key: &str, value: &[u8]) -> Vec<u8> {
     let body = key.len() + value.len() + 3;
     let length = (1..)
-        .find(|d| format!("{}", body + d).len() == *d)
-        .map(|d| body + d)
+        .find(|digits| format!("{}", body + digits).len() == *digits)
+        .map(|digits| body + digits)
         .unwrap();
     [format!("{length} {key}=").as_bytes(), value, b"\n"].concat()
 }
 
-/// A zip entry, all fields free.
+/// A zip entry. Nothing validates its fields.
 #[derive(Clone)]
 pub struct Member {
     pub name: Vec<u8>,
@@ -305,62 +324,59 @@ impl Member {
 pub fn probe_members(prefix: &str) -> Vec<Member> {
     probe(prefix)
         .iter()
-        .map(|(p, b)| Member::deflated(p.as_bytes(), b))
+        .map(|(path, bytes)| Member::deflated(path.as_bytes(), bytes))
         .collect()
 }
 
 pub fn zip(members: &[Member]) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut list = Vec::new();
-    for m in members {
+    let mut out: Vec<u8> = Vec::new();
+    let mut list: Vec<u8> = Vec::new();
+    for member in members {
         let at = u32::try_from(out.len()).unwrap();
-        let packed = u32::try_from(m.data.len()).unwrap();
-        let name = m.local_name.as_ref().unwrap_or(&m.name);
-        let middle: Vec<u8> = [
-            &m.flags.to_le_bytes()[..],
-            &m.method.to_le_bytes(),
+        let packed = u32::try_from(member.data.len()).unwrap();
+        let name = member.local_name.as_ref().unwrap_or(&member.name);
+        let common_fields: Vec<u8> = [
+            &member.flags.to_le_bytes()[..],
+            &member.method.to_le_bytes(),
             &[0; 4],
-            &m.crc.to_le_bytes(),
+            &member.crc.to_le_bytes(),
             &packed.to_le_bytes(),
-            &m.size.to_le_bytes(),
+            &member.size.to_le_bytes(),
         ]
         .concat();
-        out.extend([b"PK\x03\x04", &20u16.to_le_bytes()[..], &middle].concat());
-        out.extend(
-            [
-                &(name.len() as u16).to_le_bytes()[..],
-                &[0; 2],
-                name,
-                &m.data,
-            ]
-            .concat(),
-        );
-        list.extend([b"PK\x01\x02", &[20, 3, 20, 0][..], &middle].concat());
-        list.extend([&(m.name.len() as u16).to_le_bytes()[..], &[0; 8]].concat());
-        list.extend(
-            [
-                &(m.mode << 16).to_le_bytes()[..],
-                &m.offset.unwrap_or(at).to_le_bytes(),
-                &m.name,
-            ]
-            .concat(),
-        );
+
+        // The local header, and the data.
+        out.extend(b"PK\x03\x04");
+        out.extend(20u16.to_le_bytes()); // Needs version 2.0.
+        out.extend(&common_fields);
+        out.extend((name.len() as u16).to_le_bytes());
+        out.extend([0; 2]); // No extra field.
+        out.extend(name);
+        out.extend(&member.data);
+
+        // The entry in the list at the end.
+        list.extend(b"PK\x01\x02");
+        list.extend([20, 3, 20, 0]); // Made by version 2.0 on Unix; needs version 2.0.
+        list.extend(&common_fields);
+        list.extend((member.name.len() as u16).to_le_bytes());
+        list.extend([0; 8]); // No extra field, comment, disk number or internal attributes.
+        list.extend((member.mode << 16).to_le_bytes());
+        list.extend(member.offset.unwrap_or(at).to_le_bytes());
+        list.extend(&member.name);
     }
-    let start = out.len() as u32;
-    let size = list.len() as u32;
+
+    let list_start = out.len() as u32;
+    let list_size = list.len() as u32;
     let count = (members.len() as u16).to_le_bytes();
     out.extend(list);
-    out.extend(
-        [
-            b"PK\x05\x06",
-            &[0; 4][..],
-            &count,
-            &count,
-            &size.to_le_bytes(),
-            &start.to_le_bytes(),
-            &[0; 2],
-        ]
-        .concat(),
-    );
+
+    // The end record.
+    out.extend(b"PK\x05\x06");
+    out.extend([0; 4]); // Disk numbers.
+    out.extend(count); // On this disk.
+    out.extend(count); // In total.
+    out.extend(list_size.to_le_bytes());
+    out.extend(list_start.to_le_bytes());
+    out.extend([0; 2]); // No comment.
     out
 }

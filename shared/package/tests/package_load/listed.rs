@@ -32,7 +32,7 @@ fn spec(stem: &str, build: &str) -> (String, String) {
 }
 
 /// A rockspec that lists handler and schema of `plugin` in `folder`.
-fn listing(stem: &str, plugin: &str, folder: &str) -> (String, String) {
+fn rockspec_listing(stem: &str, plugin: &str, folder: &str) -> (String, String) {
     let module = |part: &str| format!("['kong.plugins.{plugin}.{part}'] = '{folder}/{part}.lua'");
     spec(
         stem,
@@ -63,7 +63,7 @@ fn write(root: &Path, files: impl IntoIterator<Item = (String, String)>) {
     );
 }
 
-fn under(folder: &str, (name, text): (String, String)) -> (String, String) {
+fn in_folder(folder: &str, (name, text): (String, String)) -> (String, String) {
     (format!("{folder}/{name}"), text)
 }
 
@@ -72,7 +72,7 @@ fn read(path: &Path) -> Result<Package, Fault> {
 }
 
 /// `NAME VERSION`, or the code of the error.
-fn said(path: &Path) -> String {
+fn load_summary(path: &Path) -> String {
     read(path).map_or_else(
         |e| e.code.to_string(),
         |p| format!("{} {}", p.plugin, p.version),
@@ -93,7 +93,7 @@ fn a_rockspec_decides_the_files() {
         let (name, text) = spec("mark-2.0.0", build);
         write(dir.path(), [(name.clone(), text)]);
         for source in [dir.path().to_owned(), dir.path().join(name)] {
-            assert_eq!(said(&source), "mark 2.0.0", "{build}");
+            assert_eq!(load_summary(&source), "mark 2.0.0", "{build}");
             assert_eq!(read(&source).unwrap().files.len(), 2, "{build}");
         }
     }
@@ -119,17 +119,18 @@ fn a_rockspec_decides_the_name() {
     );
     write(
         dir.path(),
-        [listing("acme-mark-0.3.0", "acme-mark", "kong/plugins/mark")],
+        [rockspec_listing(
+            "acme-mark-0.3.0",
+            "acme-mark",
+            "kong/plugins/mark",
+        )],
     );
+
     let package = read(dir.path()).unwrap();
-    assert_eq!(
-        (
-            package.plugin.as_str(),
-            package.files.len(),
-            package.extras.len()
-        ),
-        ("acme-mark", 4, 1)
-    );
+    assert_eq!(package.plugin.as_str(), "acme-mark");
+    assert_eq!(package.files.len(), 4);
+    assert_eq!(package.extras.len(), 1);
+
     // The directory's own name can still be requested.
     let named = LoadOptions {
         name: Some("mark".parse().unwrap()),
@@ -139,12 +140,15 @@ fn a_rockspec_decides_the_name() {
         load(dir.path(), &named, &Lua).unwrap().plugin.as_str(),
         "mark"
     );
-    let ignoring = LoadOptions {
+    let without_rockspec = LoadOptions {
         ignore_rockspec: true,
         ..Default::default()
     };
     assert_eq!(
-        load(dir.path(), &ignoring, &Lua).unwrap().plugin.as_str(),
+        load(dir.path(), &without_rockspec, &Lua)
+            .unwrap()
+            .plugin
+            .as_str(),
         "mark"
     );
 }
@@ -156,22 +160,34 @@ fn a_given_rockspec_selects_its_own_plugin() {
     for name in ["mark", "audit"] {
         write(root, plugin(&format!("kong/plugins/{name}"), "0.3.0"));
         let folder = format!("kong/plugins/{name}");
-        write(root, [listing(&format!("{name}-1.0.0"), name, &folder)]);
         write(
             root,
-            [under(
+            [rockspec_listing(&format!("{name}-1.0.0"), name, &folder)],
+        );
+        write(
+            root,
+            [in_folder(
                 "packaging/rockspecs",
-                listing(&format!("{name}-0.9.0"), name, &folder),
+                rockspec_listing(&format!("{name}-0.9.0"), name, &folder),
             )],
         );
     }
-    assert_eq!(said(root), "MULTIPLE_PLUGINS");
-    assert_eq!(said(&root.join("mark-1.0.0-1.rockspec")), "mark 1.0.0");
-    assert_eq!(said(&root.join("audit-1.0.0-1.rockspec")), "audit 1.0.0");
+
+    assert_eq!(load_summary(root), "MULTIPLE_PLUGINS");
     assert_eq!(
-        said(&root.join("packaging/rockspecs/mark-0.9.0-1.rockspec")),
+        load_summary(&root.join("mark-1.0.0-1.rockspec")),
+        "mark 1.0.0"
+    );
+    assert_eq!(
+        load_summary(&root.join("audit-1.0.0-1.rockspec")),
+        "audit 1.0.0"
+    );
+    assert_eq!(
+        load_summary(&root.join("packaging/rockspecs/mark-0.9.0-1.rockspec")),
         "mark 0.9.0"
     );
+
+    // A given rockspec without a plugin does not fall back on the other plugins.
     write(
         root,
         [spec(
@@ -179,13 +195,13 @@ fn a_given_rockspec_selects_its_own_plugin() {
             "{ modules = { library = 'library.lua' } }",
         )],
     );
-    write(root, [listing("gone-1.0.0", "gone", "src")]);
+    write(root, [rockspec_listing("gone-1.0.0", "gone", "src")]);
     assert_eq!(
-        said(&root.join("library-1.0.0-1.rockspec")),
+        load_summary(&root.join("library-1.0.0-1.rockspec")),
         "NO_PLUGIN_FOUND"
     );
     assert_eq!(
-        said(&root.join("gone-1.0.0-1.rockspec")),
+        load_summary(&root.join("gone-1.0.0-1.rockspec")),
         "ROCKSPEC_MODULE_MISSING"
     );
 }
@@ -201,8 +217,8 @@ fn modules_are_found_if_a_rockspec_lists_none() {
         dir.path(),
         [(file.clone(), format!("rockspec_format = '3.0'\n{text}"))],
     );
-    assert_eq!(said(dir.path()), "mark 2.0.0");
-    assert_eq!(said(&dir.path().join(file)), "mark 2.0.0");
+    assert_eq!(load_summary(dir.path()), "mark 2.0.0");
+    assert_eq!(load_summary(&dir.path().join(file)), "mark 2.0.0");
 }
 
 #[test]
@@ -210,22 +226,19 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["mark", "audit"] {
         let folder = format!("kong/plugins/{name}");
+        write(dir.path(), plugin(&format!("{name}/{folder}"), ""));
         write(
             dir.path(),
-            plugin(&format!("{name}/{folder}"), "").map(|f| f),
-        );
-        write(
-            dir.path(),
-            [under(
+            [in_folder(
                 name,
-                listing(&format!("{name}-1.4.0"), name, &folder),
+                rockspec_listing(&format!("{name}-1.4.0"), name, &folder),
             )],
         );
         write(
             dir.path(),
-            [under(
+            [in_folder(
                 name,
-                listing(&format!("{name}-1.3.0"), name, &folder),
+                rockspec_listing(&format!("{name}-1.3.0"), name, &folder),
             )],
         );
     }
@@ -240,7 +253,11 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
         "mark/kong/plugins",
         "mark/kong/plugins/mark",
     ] {
-        assert_eq!(said(&dir.path().join(below)), "mark 1.4.0", "{below}");
+        assert_eq!(
+            load_summary(&dir.path().join(below)),
+            "mark 1.4.0",
+            "{below}"
+        );
     }
 }
 
@@ -248,28 +265,31 @@ fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
 fn a_rockspec_above_a_folder_of_sources_decides_the_name() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), plugin("src", ""));
-    write(dir.path(), [listing("acme-mark-1.4.0", "acme-mark", "src")]);
-    assert_eq!(said(&dir.path().join("src")), "acme-mark 1.4.0");
+    write(
+        dir.path(),
+        [rockspec_listing("acme-mark-1.4.0", "acme-mark", "src")],
+    );
+    assert_eq!(load_summary(&dir.path().join("src")), "acme-mark 1.4.0");
 }
 
 #[test]
 fn rockspecs_of_others_do_not_decide_the_version() {
     let library = || spec("tally-7.2.0", "{ modules = { tally = 'lib/tally.lua' } }");
-    for (case, stranger) in [
-        ("vendored", under("vendor", library())),
+    for (case, foreign_rockspec) in [
+        ("vendored", in_folder("vendor", library())),
         ("at the root", library()),
         (
             "another plugin's",
-            under("other", listing("other-7.2.0", "other", "src")),
+            in_folder("other", rockspec_listing("other-7.2.0", "other", "src")),
         ),
         (
             "open, but elsewhere",
-            under("other", spec("tally-7.2.0", "{}")),
+            in_folder("other", spec("tally-7.2.0", "{}")),
         ),
     ] {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), plugin("ours/kong/plugins/mark", ""));
-        write(dir.path(), [stranger]);
+        write(dir.path(), [foreign_rockspec]);
         let version = read(dir.path()).unwrap().version;
         assert!(version.starts_with("0.0.0-"), "{case}: {version}");
     }
@@ -278,7 +298,7 @@ fn rockspecs_of_others_do_not_decide_the_version() {
 /// Developers often raise only one of the two versions.
 #[test]
 fn the_newer_version_of_handler_and_rockspec_counts_unless_the_rockspec_is_given() {
-    for (handler, rockspec, directory) in [
+    for (handler, rockspec, expected_version) in [
         ("0.0.1", "1.0.2", "1.0.2"),
         ("1.1.0", "1.0.2", "1.1.0"),
         ("1.0.2", "1.0.2", "1.0.2"),
@@ -286,11 +306,15 @@ fn the_newer_version_of_handler_and_rockspec_counts_unless_the_rockspec_is_given
     ] {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), plugin("kong/plugins/mark", handler));
-        let (name, text) = listing(&format!("mark-{rockspec}"), "mark", "kong/plugins/mark");
+        let (name, text) =
+            rockspec_listing(&format!("mark-{rockspec}"), "mark", "kong/plugins/mark");
         write(dir.path(), [(name.clone(), text)]);
-        assert_eq!(said(dir.path()), format!("mark {directory}"));
+        assert_eq!(load_summary(dir.path()), format!("mark {expected_version}"));
         let named = if rockspec == "scm" { handler } else { rockspec };
-        assert_eq!(said(&dir.path().join(name)), format!("mark {named}"));
+        assert_eq!(
+            load_summary(&dir.path().join(name)),
+            format!("mark {named}")
+        );
     }
 }
 
@@ -304,9 +328,9 @@ fn a_folder_of_plugins_may_mix_layouts() {
     write(root, plugin("plugins/mark/lua", "1.0.0"));
     write(
         root,
-        [under(
+        [in_folder(
             "plugins/mark",
-            listing("mark-1.0.0", "acme-mark", "lua"),
+            rockspec_listing("mark-1.0.0", "acme-mark", "lua"),
         )],
     );
     let names = ["acme-mark", "audit", "quota", "trace"];
@@ -317,7 +341,8 @@ fn a_folder_of_plugins_may_mix_layouts() {
             ..Default::default()
         };
         let package = load(root, &options, &Lua).unwrap();
-        assert_eq!((package.plugin.as_str(), package.files.len()), (name, 2));
+        assert_eq!(package.plugin.as_str(), name);
+        assert_eq!(package.files.len(), 2);
         assert_eq!(package.left_out, [""; 0], "{name}");
     }
 }
@@ -338,11 +363,12 @@ fn examples_copies_and_parts_do_not_count_as_plugins() {
         ],
     );
     symlink("kong/plugins/mark", root.join("latest")).unwrap();
-    assert_eq!(said(root), "mark 1.0.0");
+    assert_eq!(load_summary(root), "mark 1.0.0");
 }
 
 #[test]
 fn links_that_stay_inside_are_followed() {
+    // The layout of a mounted Kubernetes ConfigMap.
     let dir = tempfile::tempdir().unwrap();
     let mounted = dir.path().join("mark");
     write(&mounted, plugin("..2026_01_02_03_04_05.678", "1.0.0"));
@@ -355,14 +381,18 @@ fn links_that_stay_inside_are_followed() {
         symlink(format!("..data/{name}"), mounted.join(name)).unwrap();
     }
     let package = read(&mounted).unwrap();
-    assert_eq!((package.plugin.as_str(), package.files.len()), ("any", 3));
+    assert_eq!(package.plugin.as_str(), "any");
+    assert_eq!(package.files.len(), 3);
     assert_eq!(read(dir.path()).unwrap().digest(), package.digest());
+
     // A link from where Kong looks to the directory where the sources are developed.
     let repository = tempfile::tempdir().unwrap();
     write(repository.path(), plugin("src", "1.0.0"));
     std::fs::create_dir_all(repository.path().join("kong/plugins")).unwrap();
     symlink("../../src", repository.path().join("kong/plugins/mark")).unwrap();
-    assert_eq!(said(repository.path()), "mark 1.0.0");
+    assert_eq!(load_summary(repository.path()), "mark 1.0.0");
+
+    // A link that leaves the directory is rejected.
     symlink("/etc/hostname", mounted.join("out.lua")).unwrap();
     let error = read(&mounted).unwrap_err();
     assert_eq!(error.code, Code::LINK_NOT_ALLOWED);

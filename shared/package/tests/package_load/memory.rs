@@ -12,10 +12,10 @@ use kctl_package::{LoadOptions, NoEvaluator, Package, load};
 use crate::forge::{Header, Member, Tar, gz, zeros_gz, zip};
 
 /// Environment variable with the file that the child process loads.
-const PROBE: &str = "KCTL_PACKAGE_PROBE";
+const CHILD_INPUT: &str = "KCTL_PACKAGE_PROBE";
 const LIMIT_KIB: u64 = 64 * 1024;
 
-fn high_water_kib() -> u64 {
+fn peak_memory_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status
         .lines()
@@ -24,16 +24,16 @@ fn high_water_kib() -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// The code, or `OK`, and the peak memory in KiB.
-fn probe(path: &Path) -> (String, u64) {
-    let me = std::env::current_exe().unwrap();
-    let child = Command::new(me)
+/// Loads the file in a child process. Returns the error code or `OK`, and the peak memory in KiB.
+fn load_in_child(path: &Path) -> (String, u64) {
+    let test_executable = std::env::current_exe().unwrap();
+    let child = Command::new(test_executable)
         .args([
             "--exact",
             "memory::bombs_are_refused_in_little_memory",
             "--nocapture",
         ])
-        .env(PROBE, path)
+        .env(CHILD_INPUT, path)
         .output()
         .unwrap();
     let out = String::from_utf8_lossy(&child.stdout).into_owned();
@@ -46,7 +46,7 @@ fn probe(path: &Path) -> (String, u64) {
     (code.to_owned(), kib.parse().unwrap())
 }
 
-fn load_and_tell(path: &Path) {
+fn load_and_print_peak(path: &Path) {
     let code = match load(path, &LoadOptions::default(), &NoEvaluator) {
         Ok(package) => {
             let artifact = package.to_artifact();
@@ -55,7 +55,7 @@ fn load_and_tell(path: &Path) {
         }
         Err(e) => e.code.into(),
     };
-    println!("\nprobe: {code} {}", high_water_kib());
+    println!("\nprobe: {code} {}", peak_memory_kib());
 }
 
 /// Entries without content, a million of them, written as a stream.
@@ -69,7 +69,7 @@ fn a_million_entries() -> Vec<u8> {
     out.finish().unwrap()
 }
 
-/// Bytes that neither compress nor repeat.
+/// Bytes that neither compress nor repeat, from a xorshift generator.
 fn noise(len: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     (0..len)
@@ -82,36 +82,37 @@ fn noise(len: usize) -> Vec<u8> {
         .collect()
 }
 
+/// An archive that fills the budgets for the plugin's files and for other Lua, except for one byte.
+fn largest_allowed_archive() -> Vec<u8> {
+    let content = noise(4 << 20);
+    let mut tar = Tar::default().file(b"kong/plugins/probe/handler.lua", b"");
+    for (name, bytes) in [
+        ("a", &content[..]),
+        ("b", &content[..]),
+        ("c", &content[..content.len() - 1]),
+    ] {
+        tar = tar
+            .file(format!("kong/plugins/probe/{name}.lua").as_bytes(), bytes)
+            .file(format!("lib/{name}.lua").as_bytes(), bytes);
+    }
+    tar.tgz()
+}
+
+/// Each case has a description, an archive, and the expected error code or `OK`.
 fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
-    let big = Header::file(b"kong/plugins/probe/handler.lua", 10 << 30).bytes();
-    let inner = [gz(&big), zeros_gz(3 << 10)].concat();
-    let deep: Vec<String> = (0..18_000)
+    let huge_file_header = Header::file(b"kong/plugins/probe/handler.lua", 10 << 30).bytes();
+    let inner_bomb = [gz(&huge_file_header), zeros_gz(3 << 10)].concat();
+    let deep_paths: Vec<String> = (0..18_000)
         .map(|n| format!("{n}/{}x.lua", "a/".repeat(120)))
         .collect();
-    let part = noise(4 << 20);
-    let full = ["a", "b", "c"].iter().fold(
-        Tar::default().file(b"kong/plugins/probe/handler.lua", b""),
-        |tar, n| {
-            let size = if *n == "c" {
-                part.len() - 1
-            } else {
-                part.len()
-            };
-            let tar = tar.file(
-                format!("kong/plugins/probe/{n}.lua").as_bytes(),
-                &part[..size],
-            );
-            tar.file(format!("lib/{n}.lua").as_bytes(), &part[..size])
-        },
-    );
     let constants = format!("local a='{}'\n{}", "x".repeat(250), "b=a ".repeat(60_000));
-    let dense = (0..40).fold(Tar::default(), |t, n| {
-        t.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes())
+    let many_rockspecs = (0..40).fold(Tar::default(), |tar, n| {
+        tar.file(format!("w/{n}.rockspec").as_bytes(), constants.as_bytes())
     });
     vec![
         (
             "10 GB of zeros",
-            [gz(&big), zeros_gz(10 << 10)].concat(),
+            [gz(&huge_file_header), zeros_gz(10 << 10)].concat(),
             "ARCHIVE_TOO_LARGE",
         ),
         (
@@ -132,7 +133,7 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ),
         (
             "a bomb in an archive",
-            Tar::default().file(b"inner.tar.gz", &inner).tgz(),
+            Tar::default().file(b"inner.tar.gz", &inner_bomb).tgz(),
             "ARCHIVE_TOO_LARGE",
         ),
         (
@@ -143,9 +144,10 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("a million entries", a_million_entries(), "TOO_MANY_ENTRIES"),
         (
             "directories without end",
-            deep.iter()
-                .fold(Tar::default(), |t, p| {
-                    t.pax("path", p.as_bytes()).file(b"x", b"")
+            deep_paths
+                .iter()
+                .fold(Tar::default(), |tar, p| {
+                    tar.pax("path", p.as_bytes()).file(b"x", b"")
                 })
                 .tgz(),
             "TOO_MANY_ENTRIES",
@@ -164,38 +166,49 @@ fn bombs() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         (
             "overlapping entries",
             {
-                let kernel = Member::deflated(b"0", &vec![0; 20 << 20]);
-                let more = (1..2000).map(|n| Member {
+                let first_entry = Member::deflated(b"0", &vec![0; 20 << 20]);
+                let overlapping = (1..2000).map(|n| Member {
                     offset: Some(0),
                     data: vec![],
                     name: n.to_string().into_bytes(),
-                    ..kernel.clone()
+                    ..first_entry.clone()
                 });
-                zip(&[kernel.clone()].into_iter().chain(more).collect::<Vec<_>>())
+                zip(&[first_entry.clone()]
+                    .into_iter()
+                    .chain(overlapping)
+                    .collect::<Vec<_>>())
             },
             "ARCHIVE_TOO_LARGE",
         ),
         (
             "constants that are used often",
-            dense.file(b"w/handler.lua", constants.as_bytes()).tgz(),
+            many_rockspecs
+                .file(b"w/handler.lua", constants.as_bytes())
+                .tgz(),
             "OK",
         ),
-        ("as much as may be", full.tgz(), "OK"),
+        (
+            "the largest allowed archive",
+            largest_allowed_archive(),
+            "OK",
+        ),
     ]
 }
 
 #[test]
 fn bombs_are_refused_in_little_memory() {
-    if let Some(path) = std::env::var_os(PROBE) {
-        return load_and_tell(Path::new(&path));
+    // The test starts itself again for each archive. This is the child's part.
+    if let Some(path) = std::env::var_os(CHILD_INPUT) {
+        return load_and_print_peak(Path::new(&path));
     }
+
     let dir = tempfile::tempdir().unwrap();
     for (case, bytes, code) in bombs() {
         let path = dir.path().join("bomb.tar.gz");
         std::fs::write(&path, bytes).unwrap();
-        let (told, kib) = probe(&path);
-        eprintln!("{case}: {told}, {kib} KiB");
-        assert_eq!(told, code, "{case}");
+        let (actual_code, kib) = load_in_child(&path);
+        eprintln!("{case}: {actual_code}, {kib} KiB");
+        assert_eq!(actual_code, code, "{case}");
         assert!(kib < LIMIT_KIB, "{case}: {kib} KiB");
     }
 }

@@ -9,13 +9,17 @@ use zip::write::{SimpleFileOptions, ZipWriter};
 
 use crate::forge::{load_bytes, write_tree};
 
+fn is_compiled(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"\x1bL") || bytes.starts_with(b"\x7fELF")
+}
+
 fn contents() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         "[ -~\n]{0,300}".prop_map(String::into_bytes),
         prop::collection::vec(any::<u8>(), 0..2000)
-            .prop_filter("neither bytecode nor a library", |b| !b
-                .starts_with(b"\x1bL")
-                && !b.starts_with(b"\x7fELF")),
+            .prop_filter("neither bytecode nor a library", |bytes| !is_compiled(
+                bytes
+            )),
     ]
 }
 
@@ -63,9 +67,9 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
     #[test]
-    fn all_forms_are_one_release(files in sources()) {
+    fn directory_rock_tar_and_artifact_have_the_same_digest(files in sources()) {
         let dir = tempfile::tempdir().unwrap();
-        let list: Vec<_> = files.iter().map(|(p, b)| (format!("kong/plugins/probe/{p}"), b.clone())).collect();
+        let list: Vec<_> = files.iter().map(|(path, bytes)| (format!("kong/plugins/probe/{path}"), bytes.clone())).collect();
         write_tree(dir.path(), &list);
         let options = LoadOptions::default();
         let package = load(dir.path(), &options, &NoEvaluator).unwrap();
@@ -81,17 +85,18 @@ proptest! {
         let artifact = package.to_artifact();
         prop_assert_eq!(&artifact, &rock.to_artifact());
         prop_assert_eq!(&artifact, &tgz.to_artifact());
-        let back = Package::from_artifact(&artifact).unwrap();
-        prop_assert_eq!(&back.files, &package.files);
-        prop_assert_eq!(back.digest(), digest);
+        let read_back = Package::from_artifact(&artifact).unwrap();
+        prop_assert_eq!(&read_back.files, &package.files);
+        prop_assert_eq!(read_back.digest(), digest);
 
-        let (placed, entries) = hash_tree(&dir.path().join("kong/plugins/probe"), &package.plugin).unwrap();
-        prop_assert_eq!(placed, digest);
+        let (digest_on_disk, entries) = hash_tree(&dir.path().join("kong/plugins/probe"), &package.plugin).unwrap();
+        prop_assert_eq!(digest_on_disk, digest);
         prop_assert_eq!(entries.len(), files.len());
     }
 
     #[test]
     fn no_input_causes_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..4096), magic in 0..4usize) {
+        // Without a signature, or with that of a zip, a gzip or an empty zip.
         let head: &[u8] = [&b""[..], b"PK\x03\x04", b"\x1f\x8b\x08\0\0\0\0\0\0\x03", b"PK\x05\x06"][magic];
         let bytes = [head, &bytes].concat();
         prop_assert!(load_bytes("p", &bytes, &LoadOptions::default()).is_err());

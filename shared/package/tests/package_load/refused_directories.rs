@@ -1,3 +1,5 @@
+//! Directories, paths and options that packing must reject, each with its error code.
+
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,78 +11,79 @@ use kctl_package::{LoadOptions, load};
 
 use crate::forge::{Lua, assert_refused, probe, write_tree};
 
-type Evil = fn(&Path);
+/// Damages the directory of a valid plugin.
+type Damage = fn(&Path);
 
 #[test]
 fn malicious_directories_are_rejected() {
-    let cases: &[(&str, Evil, &str)] = &[
+    let cases: &[(&str, Damage, &str)] = &[
         (
             "symlink out",
-            |d| symlink("/etc/passwd", d.join("x.lua")).unwrap(),
+            |dir| symlink("/etc/passwd", dir.join("x.lua")).unwrap(),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink to nothing",
-            |d| symlink("gone.lua", d.join("x.lua")).unwrap(),
+            |dir| symlink("gone.lua", dir.join("x.lua")).unwrap(),
             "LINK_NOT_ALLOWED",
         ),
         (
             "directory in itself",
-            |d| symlink("..", d.join("sub/more")).unwrap(),
+            |dir| symlink("..", dir.join("sub/more")).unwrap(),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink out beside",
-            |d| symlink("/etc", d.join("../../../etc")).unwrap(),
+            |dir| symlink("/etc", dir.join("../../../etc")).unwrap(),
             "LINK_NOT_ALLOWED",
         ),
         (
             "socket",
-            |d| drop(UnixListener::bind(d.join("s")).unwrap()),
+            |dir| drop(UnixListener::bind(dir.join("s")).unwrap()),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "setuid",
-            |d| {
-                fs::set_permissions(d.join("handler.lua"), fs::Permissions::from_mode(0o4755))
+            |dir| {
+                fs::set_permissions(dir.join("handler.lua"), fs::Permissions::from_mode(0o4755))
                     .unwrap()
             },
             "MODE_NOT_ALLOWED",
         ),
         (
             "case",
-            |d| fs::write(d.join("Handler.lua"), "").unwrap(),
+            |dir| fs::write(dir.join("Handler.lua"), "").unwrap(),
             "CASE_COLLISION",
         ),
         (
             "library",
-            |d| fs::write(d.join("x.so"), "").unwrap(),
+            |dir| fs::write(dir.join("x.so"), "").unwrap(),
             "NATIVE_NOT_ALLOWED",
         ),
         (
             "bytecode",
-            |d| fs::write(d.join("x.lua"), b"\x1bLJ").unwrap(),
+            |dir| fs::write(dir.join("x.lua"), b"\x1bLJ").unwrap(),
             "BYTECODE_NOT_ALLOWED",
         ),
         (
             "backslash",
-            |d| fs::write(d.join("a\\b.lua"), "").unwrap(),
+            |dir| fs::write(dir.join("a\\b.lua"), "").unwrap(),
             "PATH_ESCAPE",
         ),
         (
             "line break",
-            |d| fs::write(d.join("a\nb.lua"), "").unwrap(),
+            |dir| fs::write(dir.join("a\nb.lua"), "").unwrap(),
             "PATH_INVALID",
         ),
         (
             "not UTF-8",
-            |d| fs::write(d.join(OsStr::from_bytes(b"\xff.lua")), "").unwrap(),
+            |dir| fs::write(dir.join(OsStr::from_bytes(b"\xff.lua")), "").unwrap(),
             "NAME_NOT_UTF8",
         ),
         (
             "300 bytes",
-            |d| {
-                let deep = d.join("d".repeat(140)).join("e".repeat(140));
+            |dir| {
+                let deep = dir.join("d".repeat(140)).join("e".repeat(140));
                 fs::create_dir_all(&deep).unwrap();
                 fs::write(deep.join("x.lua"), "").unwrap();
             },
@@ -88,13 +91,13 @@ fn malicious_directories_are_rejected() {
         ),
         (
             "5 MiB",
-            |d| fs::write(d.join("x.lua"), vec![b'-'; 5 << 20]).unwrap(),
+            |dir| fs::write(dir.join("x.lua"), vec![b'-'; 5 << 20]).unwrap(),
             "ARCHIVE_TOO_LARGE",
         ),
         (
             "10 GB of nothing",
-            |d| {
-                fs::File::create(d.join("x.lua"))
+            |dir| {
+                fs::File::create(dir.join("x.lua"))
                     .unwrap()
                     .set_len(10 << 30)
                     .unwrap()
@@ -103,26 +106,26 @@ fn malicious_directories_are_rejected() {
         ),
         (
             "a second plugin",
-            |d| {
-                fs::create_dir(d.join("../other")).unwrap();
-                fs::write(d.join("../other/schema.lua"), "").unwrap();
+            |dir| {
+                fs::create_dir(dir.join("../other")).unwrap();
+                fs::write(dir.join("../other/schema.lua"), "").unwrap();
             },
             "MULTIPLE_PLUGINS",
         ),
         (
             "no plugin",
-            |d| {
+            |dir| {
                 ["handler.lua", "schema.lua"]
                     .iter()
-                    .for_each(|f| fs::remove_file(d.join(f)).unwrap())
+                    .for_each(|f| fs::remove_file(dir.join(f)).unwrap())
             },
             "NO_PLUGIN_FOUND",
         ),
     ];
-    for (case, evil, code) in cases {
+    for (case, damage, code) in cases {
         let dir = tempfile::tempdir().unwrap();
         write_tree(dir.path(), &probe("kong/plugins/probe/"));
-        evil(&dir.path().join("kong/plugins/probe"));
+        damage(&dir.path().join("kong/plugins/probe"));
         assert_refused(case, load(dir.path(), &LoadOptions::default(), &Lua), code);
     }
 }

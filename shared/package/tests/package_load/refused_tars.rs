@@ -1,233 +1,282 @@
+//! Tars that packing must reject, each with its error code. Most cases add one bad entry to the valid
+//! plugin `probe`.
+
 use kctl_package::LoadOptions;
 
+use crate::forge::entry_type::{
+    BLOCK_DEVICE, CHAR_DEVICE, DIRECTORY, FIFO, GNU_LONG_NAME, GNU_SPARSE, HARD_LINK, PAX,
+    PAX_GLOBAL, SYMLINK,
+};
 use crate::forge::{Header, Tar, assert_refused, gz, load_bytes, record, zeros_gz};
 
-const IN: &str = "kong/plugins/probe";
+const PLUGIN_DIR: &str = "kong/plugins/probe";
 
-fn inside(name: &str) -> Vec<u8> {
-    format!("{IN}/{name}").into_bytes()
+fn in_plugin(name: &str) -> Vec<u8> {
+    format!("{PLUGIN_DIR}/{name}").into_bytes()
+}
+
+/// Loads each (description, tar, expected code), both plain and gzipped.
+fn assert_all_rejected(cases: Vec<(&str, Tar, &str)>) {
+    let options = LoadOptions::default();
+    for (case, tar, code) in cases {
+        let bytes = tar.end();
+        assert_refused(case, load_bytes("probe.tar", &bytes, &options), code);
+        assert_refused(
+            &format!("{case}, gz"),
+            load_bytes("p.tar.gz", &gz(&bytes), &options),
+            code,
+        );
+    }
 }
 
 #[test]
-fn malicious_tars_are_rejected() {
-    let long = inside(&format!("{}x.lua", "a/".repeat(150)));
-    let good = Tar::probe();
-    let cases: Vec<(&str, Tar, &str)> = vec![
+fn unsafe_paths_are_rejected() {
+    let long = in_plugin(&format!("{}x.lua", "a/".repeat(150)));
+    assert_all_rejected(vec![
         (
             "parent",
-            good.clone().file(b"../../x.lua", b"x"),
+            Tar::probe().file(b"../../x.lua", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "parent in the middle",
-            good.clone().file(b"kong/../../x.lua", b"x"),
+            Tar::probe().file(b"kong/../../x.lua", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "absolute",
-            good.clone().file(b"/etc/cron.d/x", b"x"),
+            Tar::probe().file(b"/etc/cron.d/x", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "backslash",
-            good.clone().file(b"..\\x.lua", b"x"),
+            Tar::probe().file(b"..\\x.lua", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "NUL in the field",
-            good.clone().file(b"x.lua\0.txt", b"x"),
+            Tar::probe().file(b"x.lua\0.txt", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "NUL in pax",
-            good.clone().pax("path", b"x.lua\0y").file(b"x", b"x"),
+            Tar::probe().pax("path", b"x.lua\0y").file(b"x", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "parent in pax",
-            good.clone().pax("path", b"../x.lua").file(b"x", b"x"),
+            Tar::probe().pax("path", b"../x.lua").file(b"x", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "parent in a GNU name",
-            good.clone().extension(b'L', b"../x.lua\0").file(b"x", b"x"),
+            Tar::probe()
+                .extension(GNU_LONG_NAME, b"../x.lua\0")
+                .file(b"x", b"x"),
             "PATH_ESCAPE",
         ),
         (
             "a directory that escapes",
-            good.clone().odd(b"../d/", b'5', b""),
+            Tar::probe().empty_entry(b"../d/", DIRECTORY, b""),
             "PATH_ESCAPE",
         ),
         (
             "line break",
-            good.clone().file(&inside("a\nb.lua"), b"x"),
+            Tar::probe().file(&in_plugin("a\nb.lua"), b"x"),
             "PATH_INVALID",
         ),
-        ("no name", good.clone().file(b"", b"x"), "PATH_INVALID"),
+        ("no name", Tar::probe().file(b"", b"x"), "PATH_INVALID"),
         (
             "not UTF-8",
-            good.clone()
-                .file(&[&inside("")[..], b"\xff.lua"].concat(), b"x"),
+            Tar::probe().file(&[&in_plugin("")[..], b"\xff.lua"].concat(), b"x"),
             "NAME_NOT_UTF8",
         ),
         (
             "300 bytes",
-            good.clone().pax("path", &long).file(b"x", b"x"),
+            Tar::probe().pax("path", &long).file(b"x", b"x"),
             "PATH_TOO_LONG",
         ),
+    ]);
+}
+
+#[test]
+fn links_are_rejected() {
+    assert_all_rejected(vec![
         (
             "symlink out",
-            good.clone().odd(b"docs/x", b'2', b"../../etc/passwd"),
+            Tar::probe().empty_entry(b"docs/x", SYMLINK, b"../../etc/passwd"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink to an absolute path",
-            good.clone().odd(b"x", b'2', b"/etc"),
+            Tar::probe().empty_entry(b"x", SYMLINK, b"/etc"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink out in pax",
-            good.clone().pax("linkpath", b"../x").odd(b"x", b'2', b"y"),
+            Tar::probe()
+                .pax("linkpath", b"../x")
+                .empty_entry(b"x", SYMLINK, b"y"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink in the plugin",
-            good.clone().odd(&inside("a.lua"), b'2', b"handler.lua"),
+            Tar::probe().empty_entry(&in_plugin("a.lua"), SYMLINK, b"handler.lua"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "the plugin is a symlink",
-            Tar::default().odd(IN.as_bytes(), b'2', b"../../src"),
+            Tar::default().empty_entry(PLUGIN_DIR.as_bytes(), SYMLINK, b"../../src"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "symlink, then a file through it",
-            good.clone().odd(b"d", b'2', b"kong").file(b"d/x", b"x"),
+            Tar::probe()
+                .empty_entry(b"d", SYMLINK, b"kong")
+                .file(b"d/x", b"x"),
             "LINK_NOT_ALLOWED",
         ),
         (
             "a file, then a symlink around it",
-            good.clone().file(b"d/x", b"x").odd(b"d", b'2', b"kong"),
+            Tar::probe()
+                .file(b"d/x", b"x")
+                .empty_entry(b"d", SYMLINK, b"kong"),
             "DUPLICATE_PATH",
         ),
         (
             "hard link",
-            good.clone()
-                .odd(&inside("a.lua"), b'1', &inside("handler.lua")),
+            Tar::probe().empty_entry(&in_plugin("a.lua"), HARD_LINK, &in_plugin("handler.lua")),
             "LINK_NOT_ALLOWED",
         ),
         (
             "hard link to a system file",
-            good.clone().odd(b"x", b'1', b"/etc/shadow"),
+            Tar::probe().empty_entry(b"x", HARD_LINK, b"/etc/shadow"),
             "LINK_NOT_ALLOWED",
         ),
+    ]);
+}
+
+#[test]
+fn special_files_and_modes_are_rejected() {
+    assert_all_rejected(vec![
         (
             "character device",
-            good.clone().odd(b"null", b'3', b""),
+            Tar::probe().empty_entry(b"null", CHAR_DEVICE, b""),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "block device",
-            good.clone().odd(b"sda", b'4', b""),
+            Tar::probe().empty_entry(b"sda", BLOCK_DEVICE, b""),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "pipe",
-            good.clone().odd(b"p", b'6', b""),
+            Tar::probe().empty_entry(b"p", FIFO, b""),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "GNU sparse",
-            good.clone().odd(b"s", b'S', b""),
+            Tar::probe().empty_entry(b"s", GNU_SPARSE, b""),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "pax sparse",
-            good.clone().pax("GNU.sparse.major", b"1").file(b"s", b"x"),
+            Tar::probe().pax("GNU.sparse.major", b"1").file(b"s", b"x"),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "unknown type",
-            good.clone().odd(b"?", b'Z', b""),
+            Tar::probe().empty_entry(b"?", b'Z', b""),
             "SPECIAL_FILE_NOT_ALLOWED",
         ),
         (
             "setuid",
-            good.clone().header(&Header {
+            Tar::probe().header(&Header {
                 mode: 0o4755,
-                ..Header::file(&inside("a.lua"), 0)
+                ..Header::file(&in_plugin("a.lua"), 0)
             }),
             "MODE_NOT_ALLOWED",
         ),
         (
             "setgid",
-            good.clone().header(&Header {
+            Tar::probe().header(&Header {
                 mode: 0o2755,
                 ..Header::file(b"a", 0)
             }),
             "MODE_NOT_ALLOWED",
         ),
+    ]);
+}
+
+#[test]
+fn colliding_paths_are_rejected() {
+    assert_all_rejected(vec![
         (
             "twice",
-            good.clone().file(&inside("handler.lua"), b"x"),
+            Tar::probe().file(&in_plugin("handler.lua"), b"x"),
             "DUPLICATE_PATH",
         ),
         (
             "twice, spelled differently",
-            good.clone()
-                .file(b"kong//plugins/./probe/handler.lua", b"x"),
+            Tar::probe().file(b"kong//plugins/./probe/handler.lua", b"x"),
             "DUPLICATE_PATH",
         ),
         (
             "a file below a file",
-            good.clone().file(&inside("handler.lua/x"), b"x"),
+            Tar::probe().file(&in_plugin("handler.lua/x"), b"x"),
             "DUPLICATE_PATH",
         ),
         (
             "a directory in a file's place",
-            good.clone().odd(&inside("handler.lua"), b'5', b""),
+            Tar::probe().empty_entry(&in_plugin("handler.lua"), DIRECTORY, b""),
             "DUPLICATE_PATH",
         ),
         (
             "case",
-            good.clone().file(&inside("Handler.lua"), b"x"),
+            Tar::probe().file(&in_plugin("Handler.lua"), b"x"),
             "CASE_COLLISION",
         ),
         (
             "case of a directory",
-            good.clone().file(&inside("SUB/y.lua"), b"x"),
+            Tar::probe().file(&in_plugin("SUB/y.lua"), b"x"),
             "CASE_COLLISION",
         ),
+    ]);
+}
+
+#[test]
+fn contradictory_headers_are_rejected() {
+    assert_all_rejected(vec![
         (
             "pax size",
-            good.clone().pax("size", b"3").file(&inside("a.lua"), b"x"),
+            Tar::probe()
+                .pax("size", b"3")
+                .file(&in_plugin("a.lua"), b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "pax size is no number",
-            good.clone().pax("size", b"-1").file(b"a", b"x"),
+            Tar::probe().pax("size", b"-1").file(b"a", b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "pax without length",
-            good.clone().extension(b'x', b"path=x\n").file(b"a", b"x"),
+            Tar::probe().extension(PAX, b"path=x\n").file(b"a", b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "pax record beyond its header",
-            good.clone()
-                .extension(b'x', b"99 path=x\n")
-                .file(b"a", b"x"),
+            Tar::probe().extension(PAX, b"99 path=x\n").file(b"a", b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "pax record of length 0",
-            good.clone().extension(b'x', b"0 path=x\n").file(b"a", b"x"),
+            Tar::probe().extension(PAX, b"0 path=x\n").file(b"a", b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "two names",
-            good.clone()
+            Tar::probe()
                 .pax("path", b"a")
                 .pax("path", b"b")
                 .file(b"c", b"x"),
@@ -235,29 +284,35 @@ fn malicious_tars_are_rejected() {
         ),
         (
             "a name for all",
-            good.clone()
-                .extension(b'g', &record("path", b"a"))
+            Tar::probe()
+                .extension(PAX_GLOBAL, &record("path", b"a"))
                 .file(b"c", b"x"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "a header for nothing",
-            good.clone().pax("path", b"a"),
+            Tar::probe().pax("path", b"a"),
             "ARCHIVE_CORRUPT",
         ),
         (
             "a directory with content",
-            good.clone()
+            Tar::probe()
                 .header(&Header {
-                    kind: b'5',
+                    kind: DIRECTORY,
                     ..Header::file(b"d", 512)
                 })
                 .data(&[1; 512]),
             "ARCHIVE_CORRUPT",
         ),
+    ]);
+}
+
+#[test]
+fn oversized_entries_are_rejected() {
+    assert_all_rejected(vec![
         (
             "a file of 10 GB",
-            Tar::default().header(&Header::file(&inside("handler.lua"), 10 << 30)),
+            Tar::default().header(&Header::file(&in_plugin("handler.lua"), 10 << 30)),
             "ARCHIVE_TOO_LARGE",
         ),
         (
@@ -268,41 +323,53 @@ fn malicious_tars_are_rejected() {
         (
             "a name of 10 GB",
             Tar::default().header(&Header {
-                kind: b'L',
+                kind: GNU_LONG_NAME,
                 ..Header::file(b"x", 10 << 30)
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "a file of 5 MiB",
-            good.clone().file(&inside("data.lua"), &vec![b'-'; 5 << 20]),
+            Tar::probe().file(&in_plugin("data.lua"), &vec![b'-'; 5 << 20]),
             "ARCHIVE_TOO_LARGE",
         ),
+    ]);
+}
+
+#[test]
+fn compiled_code_is_rejected() {
+    assert_all_rejected(vec![
         (
             "library",
-            good.clone().file(&inside("a.so"), b"x"),
+            Tar::probe().file(&in_plugin("a.so"), b"x"),
             "NATIVE_NOT_ALLOWED",
         ),
         (
             "library with a version",
-            good.clone().file(b"lib/a.so.1", b"x"),
+            Tar::probe().file(b"lib/a.so.1", b"x"),
             "NATIVE_NOT_ALLOWED",
         ),
         (
             "library under another name",
-            good.clone().file(&inside("a.lua"), b"\x7fELF\x02"),
+            Tar::probe().file(&in_plugin("a.lua"), b"\x7fELF\x02"),
             "NATIVE_NOT_ALLOWED",
         ),
         (
             "LuaJIT bytecode",
-            good.clone().file(&inside("a.lua"), b"\x1bLJ\x02"),
+            Tar::probe().file(&in_plugin("a.lua"), b"\x1bLJ\x02"),
             "BYTECODE_NOT_ALLOWED",
         ),
         (
             "Lua bytecode under another name",
-            good.clone().file(&inside("a.dat"), b"\x1bLua"),
+            Tar::probe().file(&in_plugin("a.dat"), b"\x1bLua"),
             "BYTECODE_NOT_ALLOWED",
         ),
+    ]);
+}
+
+#[test]
+fn a_tar_without_exactly_one_validly_named_plugin_is_rejected() {
+    assert_all_rejected(vec![
         (
             "no plugin",
             Tar::default().file(b"README.md", b"x"),
@@ -317,7 +384,7 @@ fn malicious_tars_are_rejected() {
         ),
         (
             "two plugins",
-            good.clone().file(b"kong/plugins/other/handler.lua", b"x"),
+            Tar::probe().file(b"kong/plugins/other/handler.lua", b"x"),
             "MULTIPLE_PLUGINS",
         ),
         (
@@ -359,39 +426,34 @@ fn malicious_tars_are_rejected() {
             Tar::default().file(b"kong/plugins/key-auth/handler.lua", b"x"),
             "PLUGIN_BUNDLED",
         ),
+    ]);
+}
+
+#[test]
+fn too_many_entries_are_rejected() {
+    assert_all_rejected(vec![
         (
             "too many files",
-            (0..2001).fold(good.clone(), |t, n| {
-                t.file(&inside(&format!("{n}.lua")), b"")
+            (0..2001).fold(Tar::probe(), |tar, n| {
+                tar.file(&in_plugin(&format!("{n}.lua")), b"")
             }),
             "ARCHIVE_TOO_LARGE",
         ),
         (
             "too many entries",
-            (0..20_001).fold(Tar::default(), |t, n| {
-                t.file(format!("{n}").as_bytes(), b"")
+            (0..20_001).fold(Tar::default(), |tar, n| {
+                tar.file(format!("{n}").as_bytes(), b"")
             }),
             "TOO_MANY_ENTRIES",
         ),
         (
             "a directory 20 001 times",
-            (0..20_001).fold(Tar::default(), |t, _| t.odd(b"d/", b'5', b"")),
+            (0..20_001).fold(Tar::default(), |tar, _| {
+                tar.empty_entry(b"d/", DIRECTORY, b"")
+            }),
             "TOO_MANY_ENTRIES",
         ),
-    ];
-    for (case, tar, code) in cases {
-        let bytes = tar.end();
-        assert_refused(
-            case,
-            load_bytes("probe.tar", &bytes, &LoadOptions::default()),
-            code,
-        );
-        assert_refused(
-            &format!("{case}, gz"),
-            load_bytes("p.tar.gz", &gz(&bytes), &LoadOptions::default()),
-            code,
-        );
-    }
+    ]);
 }
 
 #[test]
@@ -495,23 +557,23 @@ fn zeros_after_the_end_are_accepted_up_to_the_limit() {
 /// Harmless oddities that real tools leave in archives.
 #[test]
 fn harmless_oddities_are_accepted() {
-    let odd = Tar::default()
-        .extension(b'g', &record("comment", b"0123456789abcdef"))
-        .odd(b"./", b'5', b"")
-        .odd(b"./kong/", b'5', b"")
-        .odd(b"kong/", b'5', b"")
+    let oddities = Tar::default()
+        .extension(PAX_GLOBAL, &record("comment", b"0123456789abcdef"))
+        .empty_entry(b"./", DIRECTORY, b"")
+        .empty_entry(b"./kong/", DIRECTORY, b"")
+        .empty_entry(b"kong/", DIRECTORY, b"")
         .header(&Header {
             mode: 0o2775,
-            kind: b'5',
+            kind: DIRECTORY,
             ..Header::file(b"kong/plugins/", 0)
         })
         .pax("mtime", b"1.5")
         .file(b"kong/plugins/probe/._handler.lua", b"\0\x05\x16\x07")
-        .extension(b'L', b"kong/plugins/probe/deep.lua\0")
+        .extension(GNU_LONG_NAME, b"kong/plugins/probe/deep.lua\0")
         .file(b"short", b"return 1")
-        .odd(b"docs/latest", b'2', b"../README.md")
+        .empty_entry(b"docs/latest", SYMLINK, b"../README.md")
         .file(b".git/config", b"x");
-    let tar = Tar([odd.0, Tar::probe().0].concat());
+    let tar = Tar([oddities.0, Tar::probe().0].concat());
     let package = load_bytes("probe.tar", &tar.end(), &LoadOptions::default()).unwrap();
     let paths: Vec<_> = package
         .files

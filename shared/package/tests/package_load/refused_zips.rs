@@ -1,10 +1,16 @@
+//! Zips and rocks that packing must reject, each with its error code.
+
 use kctl_package::LoadOptions;
 
 use crate::forge::{Member, Tar, assert_refused, load_bytes, probe_members, zip};
 
 const ROOT: &str = "lua/kong/plugins/probe/";
+// The lengths of a zip's records, without names.
+const END_RECORD_LEN: usize = 22;
+const LIST_ENTRY_LEN: usize = 46;
 
-fn with(extra: Member) -> Vec<u8> {
+/// A rock with the valid plugin `probe` and one more entry.
+fn rock_with(extra: Member) -> Vec<u8> {
     let mut members = probe_members(ROOT);
     members.push(extra);
     zip(&members)
@@ -14,40 +20,68 @@ fn stored(name: &str, bytes: &[u8]) -> Member {
     Member::stored(name.as_bytes(), bytes)
 }
 
+/// A small file in the plugin's directory.
+fn in_plugin(name: &str) -> Member {
+    stored(&format!("{ROOT}{name}"), b"x")
+}
+
+/// Loads each (description, zip, expected code).
+fn assert_all_rejected(cases: Vec<(&str, Vec<u8>, &str)>) {
+    for (case, bytes, code) in cases {
+        let result = load_bytes("probe-1.0-1.all.rock", &bytes, &LoadOptions::default());
+        assert_refused(case, result, code);
+    }
+}
+
 #[test]
-fn malicious_zips_are_rejected() {
-    let good = zip(&probe_members(ROOT));
-    let inside = |name: &str| stored(&format!("{ROOT}{name}"), b"x");
-    let long = Member::deflated(format!("{ROOT}a.lua").as_bytes(), &[b'-'; 10_000]);
-    let mut cut = long.clone();
-    cut.data.truncate(8);
-    let mut padded = long.clone();
-    padded.data.extend(b"hidden");
-    let packed = zip(&[Member::stored(
-        b"inner.zip",
-        &zip(&[Member::stored(b"third.zip", &good)]),
-    )]);
-    let cases: Vec<(&str, Vec<u8>, &str)> = vec![
-        ("parent", with(stored("../../x.lua", b"x")), "PATH_ESCAPE"),
-        ("absolute", with(stored("/x.lua", b"x")), "PATH_ESCAPE"),
-        ("backslash", with(stored("..\\x.lua", b"x")), "PATH_ESCAPE"),
-        ("NUL", with(stored("x.lua\0.txt", b"x")), "PATH_ESCAPE"),
+fn unsafe_and_colliding_paths_are_rejected() {
+    assert_all_rejected(vec![
+        (
+            "parent",
+            rock_with(stored("../../x.lua", b"x")),
+            "PATH_ESCAPE",
+        ),
+        ("absolute", rock_with(stored("/x.lua", b"x")), "PATH_ESCAPE"),
+        (
+            "backslash",
+            rock_with(stored("..\\x.lua", b"x")),
+            "PATH_ESCAPE",
+        ),
+        ("NUL", rock_with(stored("x.lua\0.txt", b"x")), "PATH_ESCAPE"),
         (
             "not UTF-8",
-            with(Member::stored(b"\xff.lua", b"x")),
+            rock_with(Member::stored(b"\xff.lua", b"x")),
             "NAME_NOT_UTF8",
         ),
-        ("300 bytes", with(inside(&"a".repeat(300))), "PATH_TOO_LONG"),
         (
-            "150 bytes in one part",
-            with(inside(&format!("{}.lua", "a".repeat(150)))),
+            "300 bytes",
+            rock_with(in_plugin(&"a".repeat(300))),
             "PATH_TOO_LONG",
         ),
-        ("twice", with(inside("handler.lua")), "DUPLICATE_PATH"),
-        ("case", with(inside("HANDLER.lua")), "CASE_COLLISION"),
+        (
+            "150 bytes in one part",
+            rock_with(in_plugin(&format!("{}.lua", "a".repeat(150)))),
+            "PATH_TOO_LONG",
+        ),
+        (
+            "twice",
+            rock_with(in_plugin("handler.lua")),
+            "DUPLICATE_PATH",
+        ),
+        (
+            "case",
+            rock_with(in_plugin("HANDLER.lua")),
+            "CASE_COLLISION",
+        ),
+    ]);
+}
+
+#[test]
+fn links_special_files_and_modes_are_rejected() {
+    assert_all_rejected(vec![
         (
             "symlink out",
-            with(Member {
+            rock_with(Member {
                 mode: 0o120_777,
                 ..stored("x", b"../../etc/passwd")
             }),
@@ -55,7 +89,7 @@ fn malicious_zips_are_rejected() {
         ),
         (
             "symlink in the plugin",
-            with(Member {
+            rock_with(Member {
                 mode: 0o120_777,
                 ..stored(&format!("{ROOT}a.lua"), b"handler.lua")
             }),
@@ -63,7 +97,7 @@ fn malicious_zips_are_rejected() {
         ),
         (
             "device",
-            with(Member {
+            rock_with(Member {
                 mode: 0o020_644,
                 ..stored("x", b"")
             }),
@@ -71,7 +105,7 @@ fn malicious_zips_are_rejected() {
         ),
         (
             "pipe",
-            with(Member {
+            rock_with(Member {
                 mode: 0o010_644,
                 ..stored("x", b"")
             }),
@@ -79,28 +113,41 @@ fn malicious_zips_are_rejected() {
         ),
         (
             "setuid",
-            with(Member {
+            rock_with(Member {
                 mode: 0o104_755,
-                ..inside("a.lua")
+                ..in_plugin("a.lua")
             }),
             "MODE_NOT_ALLOWED",
         ),
+    ]);
+}
+
+#[test]
+fn corrupt_and_unsupported_entries_are_rejected() {
+    let valid_rock = zip(&probe_members(ROOT));
+    let deflated = Member::deflated(format!("{ROOT}a.lua").as_bytes(), &[b'-'; 10_000]);
+    let mut truncated = deflated.clone();
+    truncated.data.truncate(8);
+    let mut padded = deflated.clone();
+    padded.data.extend(b"hidden");
+
+    assert_all_rejected(vec![
         (
             "a directory with content",
-            with(stored("d/", b"x")),
+            rock_with(stored("d/", b"x")),
             "ARCHIVE_CORRUPT",
         ),
         (
             "wrong checksum",
-            with(Member {
+            rock_with(Member {
                 crc: 1,
-                ..inside("a.lua")
+                ..in_plugin("a.lua")
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "wrong checksum far from the plugin",
-            with(Member {
+            rock_with(Member {
                 crc: 1,
                 ..stored("README", b"x")
             }),
@@ -108,131 +155,157 @@ fn malicious_zips_are_rejected() {
         ),
         (
             "wrong checksum, deflated",
-            with(Member {
+            rock_with(Member {
                 crc: 1,
-                ..long.clone()
+                ..deflated.clone()
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "less than it says",
-            with(Member {
+            rock_with(Member {
                 size: 10_001,
-                ..long.clone()
+                ..deflated.clone()
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "more than it says",
-            with(Member {
+            rock_with(Member {
                 size: 10,
-                ..long.clone()
+                ..deflated.clone()
             }),
             "ARCHIVE_CORRUPT",
         ),
-        ("cut short", with(cut), "ARCHIVE_CORRUPT"),
-        ("bytes behind the content", with(padded), "ARCHIVE_CORRUPT"),
+        ("cut short", rock_with(truncated), "ARCHIVE_CORRUPT"),
+        (
+            "bytes behind the content",
+            rock_with(padded),
+            "ARCHIVE_CORRUPT",
+        ),
         (
             "two names",
-            with(Member {
+            rock_with(Member {
                 local_name: Some(b"lua/x.lua".to_vec()),
-                ..inside("a.lua")
+                ..in_plugin("a.lua")
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "overlap",
-            with(Member {
+            rock_with(Member {
                 offset: Some(0),
-                ..inside("handler.lua")
+                ..in_plugin("handler.lua")
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "an entry in the list",
-            with(Member {
-                offset: Some(good.len() as u32 + 20),
-                ..inside("a")
+            rock_with(Member {
+                offset: Some(valid_rock.len() as u32 + 20),
+                ..in_plugin("a")
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "unknown method",
-            with(Member {
+            rock_with(Member {
                 method: 99,
-                ..inside("a.lua")
+                ..in_plugin("a.lua")
             }),
             "ARCHIVE_CORRUPT",
         ),
         (
             "encrypted",
-            with(Member {
+            rock_with(Member {
                 flags: 1,
-                ..inside("a.lua")
+                ..in_plugin("a.lua")
             }),
             "ARCHIVE_ENCRYPTED",
         ),
         (
             "4 GB by its own word",
-            with(Member {
+            rock_with(Member {
                 size: u32::MAX - 1,
-                ..long.clone()
+                ..deflated.clone()
             }),
             "ARCHIVE_TOO_LARGE",
         ),
         (
             "zip64",
-            with(Member {
+            rock_with(Member {
                 size: u32::MAX,
-                ..long
+                ..deflated
             }),
             "ARCHIVE_TOO_LARGE",
         ),
-        ("a library", with(inside("a.so")), "NATIVE_NOT_ALLOWED"),
+    ]);
+}
+
+#[test]
+fn compiled_code_is_rejected() {
+    assert_all_rejected(vec![
+        (
+            "a library",
+            rock_with(in_plugin("a.so")),
+            "NATIVE_NOT_ALLOWED",
+        ),
         (
             "a library beside",
-            with(stored("lib/probe.so", b"x")),
+            rock_with(stored("lib/probe.so", b"x")),
             "NATIVE_NOT_ALLOWED",
         ),
         (
             "bytecode",
-            with(stored(&format!("{ROOT}a.lua"), b"\x1bLJ")),
+            rock_with(stored(&format!("{ROOT}a.lua"), b"\x1bLJ")),
             "BYTECODE_NOT_ALLOWED",
         ),
+    ]);
+}
+
+#[test]
+fn damaged_empty_and_nested_zips_are_rejected() {
+    let valid_rock = zip(&probe_members(ROOT));
+    let doubly_nested = zip(&[stored(
+        "inner.zip",
+        &zip(&[stored("third.zip", &valid_rock)]),
+    )]);
+
+    assert_all_rejected(vec![
         (
             "data after the end",
-            [&good[..], b"#!/bin/sh"].concat(),
+            [&valid_rock[..], b"#!/bin/sh"].concat(),
             "ARCHIVE_CORRUPT",
         ),
         (
             "without its end",
-            good[..good.len() - 22].to_vec(),
+            valid_rock[..valid_rock.len() - END_RECORD_LEN].to_vec(),
             "ARCHIVE_TRUNCATED",
         ),
         (
             "half of it",
-            good[..good.len() / 2].to_vec(),
+            valid_rock[..valid_rock.len() / 2].to_vec(),
             "ARCHIVE_TRUNCATED",
         ),
         (
             "a list that is elsewhere",
-            [&good[..good.len() - 6], &[1, 0, 0, 0, 0, 0]].concat(),
+            [&valid_rock[..valid_rock.len() - 6], &[1, 0, 0, 0, 0, 0]].concat(),
             "ARCHIVE_CORRUPT",
         ),
         ("empty", zip(&[]), "NO_PLUGIN_FOUND"),
         (
             "an archive in an archive in an archive",
-            packed,
+            doubly_nested,
             "ARCHIVE_NESTED",
         ),
         (
             "two archives",
-            zip(&[stored("a.zip", &good), stored("b.zip", &good)]),
+            zip(&[stored("a.zip", &valid_rock), stored("b.zip", &valid_rock)]),
             "NO_PLUGIN_FOUND",
         ),
         (
             "a bad archive inside",
-            zip(&[stored("a.zip", &good[..100])]),
+            zip(&[stored("a.zip", &valid_rock[..100])]),
             "ARCHIVE_TRUNCATED",
         ),
         (
@@ -247,28 +320,21 @@ fn malicious_zips_are_rejected() {
                 .collect::<Vec<_>>()),
             "TOO_MANY_ENTRIES",
         ),
-    ];
-    for (case, bytes, code) in cases {
-        assert_refused(
-            case,
-            load_bytes("probe-1.0-1.all.rock", &bytes, &LoadOptions::default()),
-            code,
-        );
-    }
+    ]);
 }
 
 /// Flips every byte of a small rock. Each result must be rejected or give the same release, without a panic.
 #[test]
 fn no_flipped_byte_gives_another_release() {
-    let good = zip(&probe_members(ROOT));
-    let digest = load_bytes("probe.rock", &good, &LoadOptions::default())
+    let valid_rock = zip(&probe_members(ROOT));
+    let digest = load_bytes("probe.rock", &valid_rock, &LoadOptions::default())
         .unwrap()
         .digest();
-    for at in 0..good.len() {
-        let mut bytes = good.clone();
+    for at in 0..valid_rock.len() {
+        let mut bytes = valid_rock.clone();
         bytes[at] ^= 0x20;
         if let Ok(package) = load_bytes("probe.rock", &bytes, &LoadOptions::default()) {
-            assert!(package.digest() == digest, "byte {at}");
+            assert_eq!(package.digest(), digest, "byte {at}");
         }
     }
 }
@@ -280,15 +346,18 @@ fn rocks_written_by_luarocks_are_accepted() {
     let mut member = Member::deflated(format!("{ROOT}handler.lua").as_bytes(), b"return {}");
     member.mode = 0o755;
     let mut bytes = zip(&[member.clone()]);
-    bytes[6] = 4;
-    let list = bytes.len() - 22 - 46 - member.name.len();
+    let local_flags_offset = 6;
+    bytes[local_flags_offset] = 4;
+
+    // Insert a descriptor before the list, and move the list's offset in the end record.
+    let list = bytes.len() - END_RECORD_LEN - LIST_ENTRY_LEN - member.name.len();
     let descriptor = [b"PK\x07\x08", &[0; 12][..]].concat();
     bytes.splice(list..list, descriptor.iter().copied());
-    let end = bytes.len() - 6;
-    bytes[end..end + 4].copy_from_slice(&((list + descriptor.len()) as u32).to_le_bytes());
+    let offset_field = bytes.len() - 6;
+    bytes[offset_field..offset_field + 4]
+        .copy_from_slice(&((list + descriptor.len()) as u32).to_le_bytes());
+
     let package = load_bytes("probe-1.0-1.all.rock", &bytes, &LoadOptions::default()).unwrap();
-    assert_eq!(
-        (package.plugin.as_str(), package.version.as_str()),
-        ("probe", "1.0")
-    );
+    assert_eq!(package.plugin.as_str(), "probe");
+    assert_eq!(package.version, "1.0");
 }

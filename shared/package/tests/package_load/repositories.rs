@@ -20,23 +20,25 @@ const SPEC: &str = "kong-plugin-probe-2.0.0-1.rockspec";
 
 #[test]
 fn each_layout_gives_its_files() {
-    let src = spec(
+    let src_spec = spec(
         "['kong.plugins.probe.handler'] = 'src/handler.lua', ['kong.plugins.probe.schema'] = 'src/schema.lua'",
     );
-    let init = spec(
+    let init_spec = spec(
         "['kong.plugins.probe.handler'] = 'h/init.lua', ['kong.plugins.probe.schema'] = 's.lua'",
     );
-    let outside = spec(
+    let outside_spec = spec(
         "['kong.plugins.probe.handler'] = 'kong/plugins/probe/handler.lua', \
          ['kong.plugins.probe.lib'] = 'lib/probe.lua', ['resty.probe'] = 'lib/resty.lua'",
     );
-    let old = SPEC.replace("2.0.0", "1.10.0");
+    let old_spec_name = SPEC.replace("2.0.0", "1.10.0");
     let old_spec = spec("['kong.plugins.probe.handler'] = 'old.lua'").replace("2.0.0", "1.10.0");
+
+    // Description, files of the repository, expected name, expected files of the release.
     let cases: &[(&str, Files<'_>, &str, &[&str])] = &[
         (
             "the rockspec forgets a module that lies beside the others",
             &[
-                (SPEC, &src),
+                (SPEC, &src_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
                 ("src/access.lua", ""),
@@ -48,7 +50,7 @@ fn each_layout_gives_its_files() {
         (
             "a rockspec in a folder of rockspecs",
             &[
-                ("rockspecs/kong-plugin-probe-2.0.0-1.rockspec", &src),
+                ("rockspecs/kong-plugin-probe-2.0.0-1.rockspec", &src_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
             ],
@@ -58,8 +60,8 @@ fn each_layout_gives_its_files() {
         (
             "an old rockspec is still there",
             &[
-                (SPEC, &src),
-                (&old, &old_spec),
+                (SPEC, &src_spec),
+                (&old_spec_name, &old_spec),
                 ("src/handler.lua", HANDLER),
                 ("src/schema.lua", SCHEMA),
             ],
@@ -68,14 +70,18 @@ fn each_layout_gives_its_files() {
         ),
         (
             "a module that is a directory",
-            &[(SPEC, &init), ("h/init.lua", HANDLER), ("s.lua", SCHEMA)],
+            &[
+                (SPEC, &init_spec),
+                ("h/init.lua", HANDLER),
+                ("s.lua", SCHEMA),
+            ],
             "probe",
             &["handler/init.lua", "schema.lua"],
         ),
         (
             "a part of the plugin lies elsewhere",
             &[
-                (SPEC, &outside),
+                (SPEC, &outside_spec),
                 ("kong/plugins/probe/handler.lua", HANDLER),
                 ("kong/plugins/probe/schema.lua", SCHEMA),
                 ("lib/probe.lua", ""),
@@ -109,26 +115,23 @@ fn each_layout_gives_its_files() {
         let dir = tempfile::tempdir().unwrap();
         let files: Vec<_> = files
             .iter()
-            .map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec()))
+            .map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()))
             .collect();
         write_tree(dir.path(), &files);
         let package = load(dir.path(), &LoadOptions::default(), &Lua)
             .unwrap_or_else(|e| panic!("{case}: {e}"));
-        let found: Vec<_> = package
+        let packed_paths: Vec<_> = package
             .files
             .iter()
             .map(|f| f.entry.path.as_str())
             .collect();
-        assert_eq!(
-            (package.plugin.as_str(), found.as_slice()),
-            (*name, *paths),
-            "{case}"
-        );
+        assert_eq!(package.plugin.as_str(), *name, "{case}");
+        assert_eq!(packed_paths, *paths, "{case}");
     }
 }
 
 #[test]
-fn several_plugins_with_a_rockspec_each() {
+fn one_of_several_plugins_is_chosen_by_name_or_by_rockspec() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["a", "b"] {
         let spec = spec(&format!(
@@ -141,24 +144,25 @@ fn several_plugins_with_a_rockspec_each() {
             (format!("plugins/{name}/handler.lua"), HANDLER.into()),
             (format!("plugins/{name}/schema.lua"), SCHEMA.into()),
         ];
-        write_tree(dir.path(), &files.map(|(p, t)| (p, t.into_bytes())));
+        write_tree(
+            dir.path(),
+            &files.map(|(path, text)| (path, text.into_bytes())),
+        );
     }
+
     let error = load(dir.path(), &LoadOptions::default(), &Lua).unwrap_err();
-    assert_eq!(
-        (error.code, plugins_in(dir.path()).as_slice()),
-        (
-            Code::MULTIPLE_PLUGINS,
-            &["a".to_owned(), "b".to_owned()][..]
-        )
-    );
+    assert_eq!(error.code, Code::MULTIPLE_PLUGINS);
+    assert_eq!(plugins_in(dir.path()), ["a", "b"]);
+
     let named = LoadOptions {
         name: Some("b".parse().unwrap()),
         ..Default::default()
     };
     assert_eq!(load(dir.path(), &named, &Lua).unwrap().plugin.as_str(), "b");
-    let direct = dir.path().join("plugins/a/kong-plugin-a-2.0.0-1.rockspec");
+
+    let rockspec_path = dir.path().join("plugins/a/kong-plugin-a-2.0.0-1.rockspec");
     assert_eq!(
-        load(&direct, &LoadOptions::default(), &Lua)
+        load(&rockspec_path, &LoadOptions::default(), &Lua)
             .unwrap()
             .plugin
             .as_str(),
@@ -179,7 +183,7 @@ fn dependencies_and_extra_modules_of_a_rockspec_are_reported() {
     ];
     write_tree(
         dir.path(),
-        &files.map(|(p, t)| (p.to_owned(), t.as_bytes().to_vec())),
+        &files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())),
     );
     let options = LoadOptions::default();
     let loaded = read(dir.path(), &options, &Lua)

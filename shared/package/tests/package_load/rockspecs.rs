@@ -7,7 +7,8 @@ use kctl_package::{LoadOptions, load};
 
 use crate::forge::{Lua, Tar, assert_refused, load_bytes, probe, write_tree};
 
-/// A valid rockspec with one field set to another value (Lua).
+/// A valid rockspec with one field set to another value (Lua); an empty value removes the field.
+/// `HANDLER` and `SCHEMA` are placeholders for the paths of these files.
 fn spec(field: &str, value: &str) -> String {
     let mut fields = vec![
         ("package", "\"kong-plugin-probe\""),
@@ -28,6 +29,10 @@ fn spec(field: &str, value: &str) -> String {
         .collect()
 }
 
+fn valid_spec() -> String {
+    spec("", "")
+}
+
 const FILE: &str = "kong-plugin-probe-2.0.0-1.rockspec";
 
 #[test]
@@ -36,6 +41,7 @@ fn invalid_rockspecs_are_rejected() {
         let own = "[\"kong.plugins.probe.handler\"] = \"HANDLER\", [\"kong.plugins.probe.schema\"] = \"SCHEMA\"";
         spec("build", &format!("{{ modules = {{ {own}, {entry} }} }}"))
     };
+    // Description, file name, content, expected code.
     let cases: Vec<(&str, &str, String, &str)> = vec![
         (
             "make",
@@ -73,7 +79,7 @@ fn invalid_rockspecs_are_rejected() {
         (
             "another package",
             "other-2.0.0-1.rockspec",
-            spec("x", ""),
+            valid_spec(),
             "ROCKSPEC_NAME_MISMATCH",
         ),
         (
@@ -122,8 +128,10 @@ fn invalid_rockspecs_are_rejected() {
             let dir = tempfile::tempdir().unwrap();
             write_tree(dir.path(), &probe(prefix));
             fs::write(dir.path().join(file), &source).unwrap();
-            let before = listing(dir.path());
+            let before = snapshot(dir.path());
             let case = format!("{case}, {layout}");
+
+            // The error is the same for the directory, the rockspec's path and an archive.
             assert_refused(&case, load(dir.path(), &LoadOptions::default(), &Lua), code);
             assert_refused(
                 &case,
@@ -138,17 +146,22 @@ fn invalid_rockspecs_are_rejected() {
                 load_bytes("x.tgz", &tgz, &LoadOptions::default()),
                 code,
             );
-            let ignoring = LoadOptions {
+
+            // Without the rockspec the plugin can be packed, and nothing was written meanwhile.
+            let without_rockspec = LoadOptions {
                 ignore_rockspec: true,
                 name: Some("probe".parse().unwrap()),
                 ..Default::default()
             };
             assert_eq!(
-                load(dir.path(), &ignoring, &Lua).unwrap().files.len(),
+                load(dir.path(), &without_rockspec, &Lua)
+                    .unwrap()
+                    .files
+                    .len(),
                 3,
                 "{case}"
             );
-            assert_eq!(listing(dir.path()), before, "{case}");
+            assert_eq!(snapshot(dir.path()), before, "{case}");
         }
     }
 }
@@ -160,17 +173,17 @@ fn harmless_mistakes_are_accepted() {
         (
             "the file's version is behind",
             "kong-plugin-probe-1.9.0-1.rockspec",
-            spec("x", ""),
+            valid_spec(),
         ),
         (
             "no version in the file's name",
             "kong-plugin-probe.rockspec",
-            spec("x", ""),
+            valid_spec(),
         ),
         (
             "the usual prefix left out",
             "probe-2.0.0-1.rockspec",
-            spec("x", ""),
+            valid_spec(),
         ),
         (
             "dependencies inside build",
@@ -197,7 +210,7 @@ fn harmless_mistakes_are_accepted() {
             "kong-plugin-probe-2.0.0-1.rockspec",
             spec("package", "\"Kong-Plugin-Probe\""),
         ),
-        ("a plain name", "rockspec", spec("x", "")),
+        ("a plain name", "rockspec", valid_spec()),
     ] {
         let dir = tempfile::tempdir().unwrap();
         write_tree(dir.path(), &probe("kong/plugins/probe/"));
@@ -207,9 +220,9 @@ fn harmless_mistakes_are_accepted() {
             source.replace("SCHEMA", "kong/plugins/probe/schema.lua"),
         )
         .unwrap();
-        let taken = load(dir.path(), &LoadOptions::default(), &Lua);
+        let result = load(dir.path(), &LoadOptions::default(), &Lua);
         assert_eq!(
-            taken.unwrap_or_else(|e| panic!("{case}: {e}")).files.len(),
+            result.unwrap_or_else(|e| panic!("{case}: {e}")).files.len(),
             3,
             "{case}"
         );
@@ -217,20 +230,20 @@ fn harmless_mistakes_are_accepted() {
 }
 
 /// Paths and contents of everything in a directory.
-fn listing(dir: &Path) -> Vec<(String, Vec<u8>)> {
-    let mut found = Vec::new();
+fn snapshot(dir: &Path) -> Vec<(String, Vec<u8>)> {
+    let mut files = Vec::new();
     let mut todo = vec![dir.to_owned()];
     while let Some(next) = todo.pop() {
         for entry in fs::read_dir(next).unwrap().flatten() {
             match entry.file_type().unwrap().is_dir() {
                 true => todo.push(entry.path()),
-                false => found.push((
+                false => files.push((
                     entry.path().display().to_string(),
                     fs::read(entry.path()).unwrap(),
                 )),
             }
         }
     }
-    found.sort();
-    found
+    files.sort();
+    files
 }

@@ -1,3 +1,5 @@
+//! Valid plugins in every form of archive and directory: which files, name and version each gives.
+
 use std::fs;
 
 use kctl_package::{LoadOptions, Package, hash_tree, load};
@@ -42,21 +44,21 @@ fn paths(package: &Package) -> Vec<&str> {
 fn tar(files: &[(&str, &str)]) -> Vec<u8> {
     files
         .iter()
-        .fold(Tar::default(), |t, (p, b)| {
-            t.file(p.as_bytes(), b.as_bytes())
+        .fold(Tar::default(), |t, (path, bytes)| {
+            t.file(path.as_bytes(), bytes.as_bytes())
         })
         .tgz()
 }
 
-/// (file name, bytes) → name, version; all of them the plugin `probe` with the same three files.
+/// Every case has the plugin `probe` with the same three files.
 #[test]
-fn every_shape_gives_the_same_release() {
-    let shape = |prefix: &str| Tar::of(&probe(prefix)).tgz();
+fn every_archive_layout_gives_the_same_release() {
+    let tgz_below = |prefix: &str| Tar::of(&probe(prefix)).tgz();
     let rock = |prefix: &str, extra: Vec<Member>| {
         let files = probe(prefix);
         zip(&files
             .iter()
-            .map(|(p, b)| Member::deflated(p.as_bytes(), b))
+            .map(|(path, bytes)| Member::deflated(path.as_bytes(), bytes))
             .chain(extra)
             .collect::<Vec<_>>())
     };
@@ -68,42 +70,48 @@ fn every_shape_gives_the_same_release() {
     };
     let inner = Tar::of(&probe("kong-plugin-probe-2.0.0/kong/plugins/probe/")).tgz();
     let inner_src = Tar::of(&probe("w/src/")).tgz();
+
+    // Description, file name, archive.
     let cases: Vec<(&str, &str, Vec<u8>)> = vec![
         (
             "the canonical tree",
             "x.tar.gz",
-            shape("kong/plugins/probe/"),
+            tgz_below("kong/plugins/probe/"),
         ),
         (
             "not named as what it is",
             "x.zip",
-            shape("kong/plugins/probe/"),
+            tgz_below("kong/plugins/probe/"),
         ),
         (
             "uncompressed",
             "x",
             Tar::of(&probe("kong/plugins/probe/")).end(),
         ),
-        ("wrapped", "x.tgz", shape("probe-1.0/kong/plugins/probe/")),
+        (
+            "wrapped",
+            "x.tgz",
+            tgz_below("probe-1.0/kong/plugins/probe/"),
+        ),
         (
             "below src",
             "x.tgz",
-            shape("probe-1.0/src/kong/plugins/probe/"),
+            tgz_below("probe-1.0/src/kong/plugins/probe/"),
         ),
         (
             "a LuaRocks tree",
             "x.tgz",
-            shape("w/share/lua/5.1/kong/plugins/probe/"),
+            tgz_below("w/share/lua/5.1/kong/plugins/probe/"),
         ),
         (
             "wrapped in `test`",
             "x.tgz",
-            shape("test/kong/plugins/probe/"),
+            tgz_below("test/kong/plugins/probe/"),
         ),
-        ("bare at the root", "x.tgz", shape("")),
-        ("bare and wrapped", "x.tgz", shape("w/")),
-        ("bare in `test`", "x.tgz", shape("test/")),
-        ("bare below src", "x.tgz", shape("w/src/")),
+        ("bare at the root", "x.tgz", tgz_below("")),
+        ("bare and wrapped", "x.tgz", tgz_below("w/")),
+        ("bare in `test`", "x.tgz", tgz_below("test/")),
+        ("bare below src", "x.tgz", tgz_below("w/src/")),
         ("plain zip", "x.zip", rock("kong/plugins/probe/", vec![])),
         (
             "binary rock",
@@ -133,7 +141,7 @@ fn every_shape_gives_the_same_release() {
     ];
     let digest = load_bytes(
         "x.tgz",
-        &shape("kong/plugins/probe/"),
+        &tgz_below("kong/plugins/probe/"),
         &LoadOptions::default(),
     )
     .unwrap()
@@ -147,11 +155,8 @@ fn every_shape_gives_the_same_release() {
         } else {
             "1.2.0"
         };
-        assert_eq!(
-            (package.plugin.as_str(), package.version.as_str()),
-            ("probe", version),
-            "{case}"
-        );
+        assert_eq!(package.plugin.as_str(), "probe", "{case}");
+        assert_eq!(package.version, version, "{case}");
         assert_eq!(package.digest(), digest, "{case}: {:?}", paths(&package));
     }
 }
@@ -249,8 +254,8 @@ fn plugins_that_kong_will_reject_are_packed() {
 }
 
 #[test]
-fn sources_of_the_version() {
-    let plain = "return { PRIORITY = 1 }";
+fn the_version_comes_from_options_then_handler_then_rockspec() {
+    let unversioned_handler = "return { PRIORITY = 1 }";
     let handler = "kong/plugins/probe/handler.lua";
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
     let older = "kong-plugin-probe-1.0.0-1.rockspec";
@@ -264,28 +269,43 @@ fn sources_of_the_version() {
         };
         load_bytes("x.tgz", &tar(files), &options).unwrap().version
     };
+
+    // These rockspecs list no modules, so the handler's version takes precedence.
     assert_eq!(load(&[(handler, HANDLER), (spec, &new)], Some("9")), "9");
     assert_eq!(load(&[(handler, HANDLER), (spec, &new)], None), "1.2.0");
-    assert_eq!(load(&[(handler, plain), (spec, &new)], None), "2.0.0");
+    assert_eq!(
+        load(&[(handler, unversioned_handler), (spec, &new)], None),
+        "2.0.0"
+    );
     // The rockspec nearest to the root counts.
     let below = format!("rockspecs/{older}");
     assert_eq!(
-        load(&[(handler, plain), (spec, &new), (&below, &old)], None),
+        load(
+            &[(handler, unversioned_handler), (spec, &new), (&below, &old)],
+            None
+        ),
         "2.0.0"
     );
+
+    // Without one clear version, it is generated from the digest.
     for files in [
-        vec![(handler, plain)],
-        vec![(handler, plain), (spec, &new), (older, &old)],
-        vec![(handler, plain), ("probe-scm-1.rockspec", &dev)],
+        vec![(handler, unversioned_handler)],
+        vec![(handler, unversioned_handler), (spec, &new), (older, &old)],
+        vec![
+            (handler, unversioned_handler),
+            ("probe-scm-1.rockspec", &dev),
+        ],
         vec![(handler, "return { VERSION = 'not a version' }")],
     ] {
         let version = load(&files, None);
-        assert!(version.len() == 14, "{version}");
+        assert_eq!(version.len(), "0.0.0-ab12cd34".len(), "{version}");
         assert!(version.starts_with("0.0.0-"), "{version}");
     }
+
+    // A rock's file name is the last resort.
     let rock = zip(&[Member::stored(
         format!("lua/{handler}").as_bytes(),
-        plain.as_bytes(),
+        unversioned_handler.as_bytes(),
     )]);
     let version = load_bytes("probe-3.1-2.all.rock", &rock, &LoadOptions::default())
         .unwrap()
@@ -303,14 +323,10 @@ fn one_of_several_plugins_can_be_named() {
         ..Default::default()
     };
     let other = load_bytes("x.tgz", &tgz, &options).unwrap();
-    assert_eq!(
-        (
-            other.plugin.as_str(),
-            other.files.len(),
-            other.left_out.len()
-        ),
-        ("other", 3, 0)
-    );
+    assert_eq!(other.plugin.as_str(), "other");
+    assert_eq!(other.files.len(), 3);
+    assert_eq!(other.left_out.len(), 0);
+
     let error = load_bytes("x.tgz", &tgz, &LoadOptions::default()).unwrap_err();
     assert!(
         error.message.contains("\"other\", \"probe\""),

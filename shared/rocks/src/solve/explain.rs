@@ -1,4 +1,9 @@
 //! Turns the solver's proof that there is no solution into chains of dependencies that a person can follow.
+//!
+//! The proof only tells which versions are involved. This module walks from the plugins through
+//! these versions, and writes a line for each requirement that fails, such as
+//! `my-plugin → a 1.0 needs b >= 2, but Kong 3.9 has b 1.5`. A *rank* is the index of a version
+//! among those of its rock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,20 +16,40 @@ use crate::Requirement;
 
 /// A proof may go through every version of a rock; the newest ones explain it.
 const MAX_REASONS: usize = 4;
+const MAX_LISTED_VERSIONS: usize = 5;
 
 type Proof = DerivationTree<String, Ranges<usize>, &'static str>;
 
 enum Reason {
-    /// No server has a version that a requirement admits; with `NAME@VERSION` of a development version that would match.
-    Missing(String, Option<String>),
-    /// A requirement does not hold for a rock on the nodes, or for another requirement; with the name of that rock.
-    Conflict(String, String),
+    /// No server has a version that a requirement admits.
+    Missing {
+        line: String,
+        /// `NAME@VERSION` of a development version that would match.
+        development_version: Option<String>,
+    },
+    /// A requirement contradicts a rock on the nodes, or another requirement.
+    Conflict { line: String, rock: String },
 }
 
-pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
-    let reasons = reasons(problem, &involved(proof));
+impl Reason {
+    fn conflict(line: String, requirement: &Requirement) -> Self {
+        Self::Conflict {
+            line,
+            rock: requirement.name.clone(),
+        }
+    }
+}
+
+/// A requirement that the walk has passed, and the line that says who needs it.
+struct Demand<'a> {
+    line: String,
+    requirement: &'a Requirement,
+}
+
+pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> Fault {
+    let reasons = collect_reasons(problem, &find_involved_versions(proof));
     let mut lines: Vec<&str> = Vec::new();
-    for Reason::Missing(line, _) | Reason::Conflict(line, _) in &reasons {
+    for Reason::Missing { line, .. } | Reason::Conflict { line, .. } in &reasons {
         if !lines.contains(&line.as_str()) {
             lines.push(line);
         }
@@ -46,20 +71,28 @@ pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
         )
     };
     match reasons.first() {
-        Some(Reason::Conflict(_, name)) => {
-            Fault::new(Code::DEPENDENCY_CONFLICT, format!("the dependencies conflict:{lines}{more}")).hint(format!(
-                "install another version of the plugin; or, if the nodes have a {name} that works for it, add --provided {name}"
+        Some(Reason::Conflict { rock, .. }) => {
+            let message = format!("the dependencies conflict:{lines}{more}");
+            Fault::new(Code::DEPENDENCY_CONFLICT, message).hint(format!(
+                "install another version of the plugin; \
+                 or, if the nodes have a {rock} that works for it, add --provided {rock}"
             ))
         }
-        Some(Reason::Missing(_, Some(word))) => {
-            missing().hint(format!("kctl takes a development version only if you name it: add {word} after the plugin"))
-        }
-        _ => missing().hint("add its server with another --rocks-server; or, if the nodes have it, add --provided NAME"),
+        Some(Reason::Missing {
+            development_version: Some(version),
+            ..
+        }) => missing().hint(format!(
+            "kctl takes a development version only if you name it: add {version} after the plugin"
+        )),
+        _ => missing().hint(
+            "add its server with another --rocks-server; \
+             or, if the nodes have it, add --provided NAME",
+        ),
     }
 }
 
 /// The versions of each rock whose dependencies or defects the proof uses.
-fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
+fn find_involved_versions(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
     let mut rocks: BTreeMap<&str, Ranges<usize>> = BTreeMap::new();
     let mut todo = vec![proof];
     let mut seen = BTreeSet::new();
@@ -85,7 +118,7 @@ fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
 }
 
 /// Walks from the roots through the involved versions, the preferred ones first, and collects each requirement that fails.
-fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
+fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
     let mut queue: VecDeque<(String, &Vec<Requirement>)> = problem
         .roots
         .iter()
@@ -93,98 +126,111 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
         .collect();
     let mut reasons = Vec::new();
     let mut visited = BTreeSet::new();
-    let mut asked: Vec<(String, &Requirement)> = Vec::new();
+    let mut demands: Vec<Demand> = Vec::new();
 
     while let Some((chain, requirements)) = queue.pop_front() {
         for requirement in requirements {
             let name = &requirement.name;
             let line = format!("{chain} needs {requirement}");
             if problem.known.provided.has(requirement) {
-                let objection = problem.known.provided.objection(requirement);
-                reasons.extend(
-                    objection
-                        .map(|why| Reason::Conflict(format!("{line}, but {why}"), name.clone())),
-                );
+                if let Some(why) = problem.known.provided.objection(requirement) {
+                    reasons.push(Reason::conflict(format!("{line}, but {why}"), requirement));
+                }
                 continue;
             }
+
             let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
             if ranks.is_empty() {
-                let mut versions = problem.versions(name).iter();
-                let development = versions.find(|(rock, version)| {
-                    requirement.accepts(rock) && requirement.matches(version)
-                });
-                let word = development.map(|(rock, version)| format!("{rock}@{version}"));
-                reasons.push(Reason::Missing(
-                    format!("{line}, {}", on_offer(problem, requirement)),
-                    word,
-                ));
+                reasons.push(explain_missing(problem, requirement, &line));
                 continue;
             }
 
-            let excludes = |other: &Requirement| {
-                other.name == *name && problem.ranks(other).all(|r| !ranks.contains(&r))
-            };
-            if let Some((other, _)) = asked.iter().find(|(_, other)| excludes(other)) {
-                reasons.push(Reason::Conflict(
-                    format!("{other}, but\n    {line}"),
-                    name.clone(),
+            // An earlier requirement for this rock may allow none of these versions.
+            let contradiction = demands.iter().find(|earlier| {
+                earlier.requirement.name == *name
+                    && problem
+                        .ranks(earlier.requirement)
+                        .all(|rank| !ranks.contains(&rank))
+            });
+            if let Some(earlier) = contradiction {
+                reasons.push(Reason::conflict(
+                    format!("{}, but\n    {line}", earlier.line),
+                    requirement,
                 ));
             }
-            asked.push((line.clone(), requirement));
+            demands.push(Demand {
+                line: line.clone(),
+                requirement,
+            });
 
-            let is_involved = |rank: &usize| {
-                involved
-                    .get(name.as_str())
-                    .is_some_and(|set| set.contains(rank))
+            let Some(involved_ranks) = involved.get(name.as_str()) else {
+                continue;
             };
-            for rank in ranks
-                .into_iter()
-                .filter(|rank| is_involved(rank) && visited.insert((name, *rank)))
-            {
+            for rank in ranks {
+                if !involved_ranks.contains(&rank) || !visited.insert((name, rank)) {
+                    continue;
+                }
                 let (rock, version) = problem.versions(name)[rank];
                 match problem.requirements((rock, version)) {
                     Some(Ok(next)) => {
                         queue.push_back((format!("{chain} → {rock} {version}"), next))
                     }
-                    Some(Err(why)) => {
-                        reasons.push(Reason::Conflict(
-                            format!("{line}, but in {version} {why}"),
-                            name.clone(),
-                        ));
-                    }
+                    Some(Err(why)) => reasons.push(Reason::conflict(
+                        format!("{line}, but in {version} {why}"),
+                        requirement,
+                    )),
                     None => {}
                 }
             }
         }
     }
 
-    // Three requirements can exclude each other although any two of them agree.
     if reasons.is_empty() {
-        let is_shared =
-            |name: &str| asked.iter().filter(|(_, other)| other.name == name).count() > 1;
-        let shared = asked
+        list_competing_demands(&demands)
+    } else {
+        reasons
+    }
+}
+
+/// Three requirements can exclude each other although any two of them agree. This lists all
+/// requirements for the rocks that have several.
+fn list_competing_demands(demands: &[Demand]) -> Vec<Reason> {
+    let mut reasons = Vec::new();
+    for Demand { line, requirement } in demands {
+        let for_same_rock = demands
             .iter()
-            .filter(|(_, requirement)| is_shared(&requirement.name));
-        reasons.extend(
-            shared.map(|(line, requirement)| {
-                Reason::Conflict(line.clone(), requirement.name.clone())
-            }),
-        );
+            .filter(|other| other.requirement.name == requirement.name);
+        if for_same_rock.count() > 1 {
+            reasons.push(Reason::conflict(line.clone(), requirement));
+        }
     }
     reasons
 }
 
-fn on_offer(problem: &Problem<'_>, requirement: &Requirement) -> String {
-    let accepted = problem
+fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str) -> Reason {
+    let candidates: Vec<_> = problem
         .versions(&requirement.name)
         .iter()
-        .filter(|(rock, _)| requirement.accepts(rock));
-    let versions: Vec<&str> = accepted
-        .take(5)
+        .filter(|(rock, _)| requirement.accepts(rock))
+        .collect();
+    let versions: Vec<&str> = candidates
+        .iter()
+        .take(MAX_LISTED_VERSIONS)
         .map(|(_, version)| version.as_str())
         .collect();
-    match versions.is_empty() {
-        true => "which is not available".into(),
-        false => format!("but only these are available: {}", versions.join(", ")),
+    let availability = if versions.is_empty() {
+        "which is not available".into()
+    } else {
+        format!("but only these are available: {}", versions.join(", "))
+    };
+
+    // A version that matches but was not allowed is a development version.
+    let development_version = candidates
+        .iter()
+        .find(|(_, version)| requirement.matches(version))
+        .map(|(rock, version)| format!("{rock}@{version}"));
+    Reason::Missing {
+        line: format!("{line}, {availability}"),
+        development_version,
     }
 }

@@ -1,0 +1,135 @@
+//! Finds *bare* plugins: folders with a handler.lua or schema.lua outside any `kong/plugins`.
+//!
+//! Only these files suggest that such a folder is a plugin. So if the tree has other plugins, a
+//! folder needs both files, and must not be a part, a copy or an example of the others.
+
+use std::collections::BTreeMap;
+
+use super::ENTRY_POINTS;
+use super::candidates::{Candidate, Layout};
+use super::search::{Search, depth, descendants, have_same_files, is_at_or_above};
+use crate::tree::{Body, Node, Tree};
+use crate::{naming, path};
+
+/// How deep a bare plugin may lie: an archive's wrapping directory, and `src` or the like.
+const MAX_BARE_DEPTH: usize = 4;
+
+/// Which of the two files a folder has. The derived order ranks a handler above a schema.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Evidence {
+    has_handler: bool,
+    has_schema: bool,
+}
+
+/// `others` are the plugins that were found in the other layouts.
+pub(super) fn find_bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
+    let mut folders = collect_evidence(tree, search);
+    let min_evidence = if others.is_empty() {
+        // A schema.lua alone is no plugin if there is a handler elsewhere.
+        folders.values().copied().max().unwrap_or_default()
+    } else {
+        Evidence {
+            has_handler: true,
+            has_schema: true,
+        }
+    };
+    folders.retain(|_, evidence| *evidence >= min_evidence);
+
+    let outermost: Vec<&str> = folders
+        .keys()
+        .copied()
+        .filter(|folder| {
+            !folders
+                .keys()
+                .any(|outer| outer != folder && is_at_or_above(outer, folder))
+        })
+        .collect();
+
+    outermost
+        .iter()
+        .copied()
+        .filter(|folder| !is_linked_copy(tree, folder, &outermost, others))
+        .filter(|folder| others.is_empty() || is_separate_plugin(tree, folder, others))
+        .map(|folder| Candidate {
+            name: naming::folder_name(folder).to_owned(),
+            layout: Layout::Bare,
+            folder: folder.to_owned(),
+            source_root: folder.to_owned(),
+            rockspec: None,
+        })
+        .collect()
+}
+
+fn collect_evidence<'t>(tree: &'t Tree, search: &'t Search) -> BTreeMap<&'t str, Evidence> {
+    let mut folders: BTreeMap<&str, Evidence> = BTreeMap::new();
+    for file in search
+        .files(tree)
+        .filter(|file| path::split_plugin_path(file).is_none())
+    {
+        for entry_point in ENTRY_POINTS {
+            if let Some(prefix) = file.strip_suffix(entry_point)
+                && (prefix.is_empty() || prefix.ends_with('/'))
+                && depth(prefix) <= MAX_BARE_DEPTH
+            {
+                let evidence = folders.entry(prefix.trim_end_matches('/')).or_default();
+                if entry_point.starts_with("handler") {
+                    evidence.has_handler = true;
+                } else {
+                    evidence.has_schema = true;
+                }
+            }
+        }
+    }
+    folders
+}
+
+/// Whether a symbolic link makes the folder a second name for another plugin's files.
+fn is_linked_copy(tree: &Tree, folder: &str, bare_folders: &[&str], others: &[Candidate]) -> bool {
+    let is_linked = |folder: &str| {
+        tree.linked_dirs
+            .iter()
+            .any(|link| is_at_or_above(link, folder))
+    };
+    let copies_other_layout = others.iter().any(|other| {
+        (is_linked(folder) || is_linked(&other.folder))
+            && have_same_files(tree, folder, &other.folder)
+    });
+    // Of two bare folders, the real one counts.
+    let copies_bare_folder = is_linked(folder)
+        && bare_folders
+            .iter()
+            .any(|other| !is_linked(other) && have_same_files(tree, folder, other));
+    copies_other_layout || copies_bare_folder
+}
+
+/// Whether the folder is no example, and shares neither files nor a name with the other plugins.
+fn is_separate_plugin(tree: &Tree, folder: &str, others: &[Candidate]) -> bool {
+    let name = naming::folder_name(folder);
+    let overlaps_other = others.iter().any(|other| {
+        is_at_or_above(&other.folder, folder) || is_at_or_above(folder, &other.folder)
+    });
+    if overlaps_other || name.is_empty() || path::is_example(folder) {
+        return false;
+    }
+
+    // A folder such as `src` says nothing about the plugin, so the name in its schema counts too.
+    let name_in_schema = if naming::is_generic_folder(folder) {
+        schema_name(tree, folder)
+    } else {
+        None
+    };
+    !others
+        .iter()
+        .any(|other| other.name == name || Some(&other.name) == name_in_schema.as_ref())
+}
+
+/// The plugin's name in the schema of a folder.
+fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
+    let files = descendants(&tree.nodes, folder).filter_map(|entry| match entry.node {
+        Node::File(Body::Kept(bytes)) if entry.relative.starts_with("schema") => {
+            Some((entry.relative.to_owned(), bytes.clone()))
+        }
+        _ => None,
+    });
+    naming::schema_name(&files.collect::<Vec<_>>())
+}

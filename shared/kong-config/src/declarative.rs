@@ -12,17 +12,17 @@
 mod document;
 mod edit;
 mod entities;
-mod kept;
 mod running;
 mod shorthand;
 mod splice;
+mod whole_config;
 
 use serde_json::Value;
 
 pub use edit::{Edit, refit};
 pub use entities::{Entities, Entity};
-pub use kept::KEPT;
 pub use running::{Difference, DifferenceKind, Schemas, differences};
+pub use whole_config::KEPT;
 
 /// Why a file cannot be read or edited. It never quotes a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -36,11 +36,11 @@ pub mod export;
 #[cfg(test)]
 mod fake;
 pub mod fit;
-#[cfg(test)]
-mod laws;
 pub mod order;
 mod packed;
 pub mod problem;
+#[cfg(test)]
+mod property_tests;
 pub mod schema;
 pub mod scope;
 pub mod secret;

@@ -6,8 +6,8 @@
 mod deck {
     mod editing;
     mod hostile;
-    mod laws;
     mod mistakes;
+    mod properties;
     mod reading;
     mod shapes;
     mod templates;

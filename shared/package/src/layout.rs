@@ -4,7 +4,7 @@
 //!
 //! 1. [`search`] finds and runs the rockspecs; [`detect`] completes those that list no modules.
 //! 2. [`candidates`] finds every plugin in the tree, and picks the wanted one.
-//! 3. [`choose`] lists its files, which are then moved out of the tree.
+//! 3. [`plugin_files`] lists its files, which are then moved out of the tree.
 //! 4. [`extra_modules`] finds the modules outside its directory that are installed with it.
 //!
 //! An *entry point* is a plugin's handler or schema. A *bare* plugin is a folder with an entry
@@ -12,9 +12,9 @@
 
 mod bare;
 mod candidates;
-mod choose;
 mod detect;
 mod extra_modules;
+mod plugin_files;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +28,8 @@ use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_in_plugin_error};
 use super::{LoadOptions, archive, artifact, naming, path};
 use candidates::{Candidate, Layout};
-use choose::PluginSources;
 use extra_modules::ExtraModule;
+use plugin_files::PluginSources;
 pub(super) use search::{MAX_ROCKSPECS, Search};
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
@@ -145,7 +145,7 @@ pub(super) fn find(
         ));
     }
     let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
-        return match choose::find_rockspec_error(&rockspecs) {
+        return match plugin_files::find_rockspec_error(&rockspecs) {
             Some(error) => Err(error),
             None if query.kind == SourceKind::Archive => {
                 take_inner_archive(tree, rockspecs, &search)
@@ -201,7 +201,7 @@ fn extract_plugin(
         list,
         rockspec,
         base_dir,
-    } = choose::list_sources(&tree, search, rockspecs, chosen)?;
+    } = plugin_files::list_sources(&tree, search, rockspecs, chosen)?;
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }
@@ -251,7 +251,8 @@ fn extract_plugin(
         .into_iter()
         .map(|(rest, from)| (artifact::full_path(&plugin, &rest), from))
         .collect();
-    let version = choose::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
+    let version =
+        plugin_files::find_version(rockspecs, rockspec.as_ref(), plugin.as_str(), &base_dir);
     Ok(ChosenPlugin {
         plugin,
         files,

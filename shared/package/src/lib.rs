@@ -14,11 +14,10 @@
 //! linter judge the code. Only [`go`] writes to disk and starts a process.
 
 mod archive;
-mod around;
 mod artifact;
 mod check;
 mod clashes;
-mod declared;
+mod declaration;
 pub mod diff;
 mod directory;
 mod error;
@@ -36,6 +35,7 @@ mod path;
 mod published;
 pub mod rock;
 mod rockspec;
+mod rockspec_lookup;
 mod source;
 mod tar;
 mod tree;
@@ -49,9 +49,8 @@ use kctl_shared::proto::v1::RockOrigin;
 use kctl_shared::spec::{Architecture, Runtime};
 
 pub use archive::check_archive;
-pub use around::sources_of;
 pub use clashes::{Clash, OtherRelease, clashes};
-pub use declared::DECLARATION;
+pub use declaration::DECLARATION;
 pub use error::{plugin_name, refused};
 pub use extras::{gather, module_name, refuse_shadows, shadows};
 pub use hash::{hash_release, hash_tree};
@@ -61,6 +60,7 @@ pub use lua::{Mention, Require, Scan, Span, Token, tokens, visit_strings};
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
+pub use rockspec_lookup::sources_of;
 pub use source::{LoadOptions, LoadedPackage, Sources, load, read, read_published};
 
 /// One file of a release with its content.

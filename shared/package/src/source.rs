@@ -12,13 +12,15 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
-use super::around::ParentRockspec;
 use super::error::{plugin_name, quote_names, refused};
 use super::layout::{self, ChosenPlugin, Outcome, Query, RockspecVersion, SourceKind};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
+use super::rockspec_lookup::ParentRockspec;
 use super::tree::Tree;
-use super::{KnownKong, Package, archive, around, artifact, directory, extras, naming, published};
+use super::{
+    KnownKong, Package, archive, artifact, directory, extras, naming, published, rockspec_lookup,
+};
 
 /// How many left-out files are listed, at most.
 const MAX_LEFT_OUT: usize = 100;
@@ -156,7 +158,7 @@ fn read_rockspec(
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<Sources, Fault> {
-    let (source_dir, mut rockspec) = around::read_with_source_dir(path, lua)?;
+    let (source_dir, mut rockspec) = rockspec_lookup::read_with_source_dir(path, lua)?;
     let stem = source_dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     rockspec.dir = directory::read(&source_dir, &mut tree)?;
@@ -309,7 +311,7 @@ fn find_parent_rockspec(
     })?;
     let relative = tree_path.strip_prefix(prefix)?.trim_start_matches('/');
     let file = fs::canonicalize(dir.join(relative)).ok()?;
-    around::find_parent_rockspec(dir, &file, lua_path, lua)
+    rockspec_lookup::find_parent_rockspec(dir, &file, lua_path, lua)
 }
 
 /// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints.

@@ -1,13 +1,13 @@
 //! Tests the packer from outside: it accepts every layout of a good plugin, and rejects each malicious archive with the
 //! documented code. The archives are written byte by byte.
 
-// The helpers in `forge` are test code too, but clippy recognizes only functions marked as tests.
+// The helpers in `fixtures` are test code too, but clippy recognizes only functions marked as tests.
 #![allow(clippy::unwrap_used)]
 
-#[path = "package_load/beside.rs"]
-mod beside;
-#[path = "package_load/forge.rs"]
-mod forge;
+#[path = "package_load/extra_modules.rs"]
+mod extra_modules;
+#[path = "package_load/fixtures.rs"]
+mod fixtures;
 #[path = "package_load/listed.rs"]
 mod listed;
 #[path = "package_load/memory.rs"]

@@ -11,8 +11,8 @@ use serde_json::{Map, Value};
 
 use super::document::parse_unquoted;
 use super::entities::{Entities, Entity, holds_entities, singular};
-use super::kept;
 use super::shorthand;
+use super::whole_config;
 use crate::canonical::{canonical, writable};
 use crate::check::check;
 use crate::schema::Schema;
@@ -216,7 +216,7 @@ fn compare(
         written_fields,
         loaded_fields,
     );
-    let is_for_other_release = kept::whole_config(written.fields).is_some()
+    let is_for_other_release = whole_config::whole_config(written.fields).is_some()
         || schema.is_some_and(|schema| !check(schema, &written_config).is_empty());
     fields.extend(
         find_changed_fields(schema, written_config, loaded_config)

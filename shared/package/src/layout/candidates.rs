@@ -13,7 +13,7 @@ use kctl_shared::name::PluginName;
 use super::search::{
     Search, depth, find_listed_file, have_same_files, is_at_or_above, parent, rockspec_sort_key,
 };
-use super::{ENTRY_POINTS, bare, choose};
+use super::{ENTRY_POINTS, bare, plugin_files};
 use crate::error::{quote_name, quote_names};
 use crate::path;
 use crate::rockspec::{Rockspec, RockspecFile};
@@ -79,7 +79,7 @@ pub(super) fn of_rockspec(
         return Ok(find_all(tree, search, &[rockspec], wanted));
     }
     match find_listed(tree, search, &[rockspec]) {
-        candidates if candidates.is_empty() => Err(choose::explain_empty_rockspec(rockspec)),
+        candidates if candidates.is_empty() => Err(plugin_files::explain_empty_rockspec(rockspec)),
         candidates => Ok(candidates),
     }
 }

@@ -7,8 +7,8 @@ use kctl_package::{LoadOptions, Package, load};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use crate::forge::plugins_in;
-use crate::forge::{Lua, write_tree};
+use crate::fixtures::plugins_in;
+use crate::fixtures::{Lua, write_tree};
 
 /// A plugin's handler with this VERSION, or without one.
 fn handler(version: &str) -> String {

@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load};
 
-use crate::forge::{Header, Member, Tar, gz, zeros_gz, zip};
+use crate::fixtures::{Header, Member, Tar, gz, zeros_gz, zip};
 
 /// Environment variable with the file that the child process loads.
 const CHILD_INPUT: &str = "KCTL_PACKAGE_PROBE";

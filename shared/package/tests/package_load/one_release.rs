@@ -7,7 +7,7 @@ use kctl_package::{LoadOptions, NoEvaluator, Package, hash_tree, load};
 use proptest::prelude::*;
 use zip::write::{SimpleFileOptions, ZipWriter};
 
-use crate::forge::{load_bytes, write_tree};
+use crate::fixtures::{load_bytes, write_tree};
 
 fn is_compiled(bytes: &[u8]) -> bool {
     bytes.starts_with(b"\x1bL") || bytes.starts_with(b"\x7fELF")
@@ -60,7 +60,7 @@ fn as_tgz(prefix: &str, files: &BTreeMap<String, Vec<u8>>) -> Vec<u8> {
         tar.append_data(&mut header, format!("{prefix}{path}"), bytes.as_slice())
             .unwrap();
     }
-    crate::forge::gz(&tar.into_inner().unwrap())
+    crate::fixtures::gz(&tar.into_inner().unwrap())
 }
 
 proptest! {

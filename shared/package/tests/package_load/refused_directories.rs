@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kctl_package::{LoadOptions, load};
 
-use crate::forge::{Lua, assert_refused, probe, write_tree};
+use crate::fixtures::{Lua, assert_refused, probe, write_tree};
 
 /// Damages the directory of a valid plugin.
 type Damage = fn(&Path);

@@ -3,11 +3,11 @@
 
 use kctl_package::LoadOptions;
 
-use crate::forge::entry_type::{
+use crate::fixtures::entry_type::{
     BLOCK_DEVICE, CHAR_DEVICE, DIRECTORY, FIFO, GNU_LONG_NAME, GNU_SPARSE, HARD_LINK, PAX,
     PAX_GLOBAL, SYMLINK,
 };
-use crate::forge::{Header, Tar, assert_refused, gz, load_bytes, record, zeros_gz};
+use crate::fixtures::{Header, Tar, assert_refused, gz, load_bytes, record, zeros_gz};
 
 const PLUGIN_DIR: &str = "kong/plugins/probe";
 

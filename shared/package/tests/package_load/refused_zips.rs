@@ -2,7 +2,7 @@
 
 use kctl_package::LoadOptions;
 
-use crate::forge::{Member, Tar, assert_refused, load_bytes, probe_members, zip};
+use crate::fixtures::{Member, Tar, assert_refused, load_bytes, probe_members, zip};
 
 const ROOT: &str = "lua/kong/plugins/probe/";
 // The lengths of a zip's records, without names.

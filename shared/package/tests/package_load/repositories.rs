@@ -3,8 +3,8 @@
 use kctl_package::{LoadOptions, load, read};
 use kctl_shared::codes::Code;
 
-use crate::forge::plugins_in;
-use crate::forge::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};
+use crate::fixtures::plugins_in;
+use crate::fixtures::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};
 
 type Files<'a> = &'a [(&'a str, &'a str)];
 

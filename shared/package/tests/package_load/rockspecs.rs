@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kctl_package::{LoadOptions, load};
 
-use crate::forge::{Lua, Tar, assert_refused, load_bytes, probe, write_tree};
+use crate::fixtures::{Lua, Tar, assert_refused, load_bytes, probe, write_tree};
 
 /// A valid rockspec with one field set to another value (Lua); an empty value removes the field.
 /// `HANDLER` and `SCHEMA` are placeholders for the paths of these files.

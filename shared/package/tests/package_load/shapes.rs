@@ -5,7 +5,7 @@ use std::fs;
 use kctl_package::{LoadOptions, Package, hash_tree, load};
 use kctl_shared::codes::Code;
 
-use crate::forge::{HANDLER, Lua, Member, SCHEMA, Tar, load_bytes, probe, write_tree, zip};
+use crate::fixtures::{HANDLER, Lua, Member, SCHEMA, Tar, load_bytes, probe, write_tree, zip};
 
 const ROCKSPEC: &str = r#"
     local plugin_name = "probe"

@@ -5,7 +5,7 @@
 
 use kctl_package::{LoadOptions, Package, load};
 
-use crate::forge::{Lua, SCHEMA, Tar, load_bytes, write_tree};
+use crate::fixtures::{Lua, SCHEMA, Tar, load_bytes, write_tree};
 
 const PLUGIN_DIR: &str = "kong/plugins/probe/";
 

@@ -1,4 +1,8 @@
-//! The actions of the agent.
+//! The actions of the agent. [`crate::reconcile`] chooses them, and [`crate::agent`] executes one
+//! at a time.
+//!
+//! `wanted` is always the whole list of kctl's plugins after the change. `plugins` names those that
+//! change, each with its grant: the position in the Raft log that allowed the change.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -18,13 +22,13 @@ pub enum Action {
         grant: Grant,
         release: ReleaseRef,
     },
-    /// Try in a scratch Kong what `wanted` would load, with one Kong for all plugins that wait for one.
+    /// Test `wanted` in a scratch Kong. All plugins that need a preflight share that Kong.
     Preflight {
         plugins: BTreeMap<PluginName, Grant>,
         wanted: WantedPlugins,
         how: Preflight,
     },
-    /// Change the running Kong to `wanted` and prove it, with one reload for all plugins that wait for one.
+    /// Change the running Kong to `wanted` and prove that it runs it. The plugins share one reload.
     Enact {
         plugins: BTreeMap<PluginName, Grant>,
         wanted: WantedPlugins,
@@ -79,7 +83,7 @@ impl fmt::Display for Action {
                 write!(f, "trying a scratch Kong {}", changes.join(", "))
             }
             Self::Enact { plugins, .. } => {
-                write!(f, "changing the running Kong for {}", names(plugins))
+                write!(f, "changing the running Kong for {}", join_names(plugins))
             }
             Self::Arrange { plugin, .. } => write!(f, "changing {plugin} for Kong's next start"),
             Self::Confirm => f.write_str("Kong has started with the arranged plugins"),
@@ -98,7 +102,8 @@ impl fmt::Display for Action {
     }
 }
 
-pub(crate) fn names(plugins: &BTreeMap<PluginName, Grant>) -> String {
+/// Joins the plugins' names with commas, for a log line.
+pub(crate) fn join_names(plugins: &BTreeMap<PluginName, Grant>) -> String {
     plugins
         .keys()
         .map(PluginName::as_str)

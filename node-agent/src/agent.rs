@@ -1,4 +1,13 @@
-//! The agent's loop: take the newest spec, observe, reconcile, execute one action, report, again.
+//! The agent's main loop, which makes the node match its spec (its desired state).
+//!
+//! Each turn of the loop does the following:
+//!
+//! 1. Store the newest spec in the ledger, the agent's state file.
+//! 2. Observe Kong and the plugin files.
+//! 3. Publish the node's status.
+//! 4. Ask [`reconcile`] for the next [`Action`] and execute it. If there is none, sleep.
+//!
+//! A list of plugins is *proven* once the agent has checked that the running Kong has loaded it.
 
 mod drain;
 mod enact;
@@ -18,7 +27,9 @@ use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement, StepWord};
+use kctl_shared::spec::{
+    EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement, ReleaseRef, StepWord,
+};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -37,17 +48,21 @@ pub use drain::Balancer;
 use proof_cache::ProofCache;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
-const IDLE: Duration = Duration::from_millis(IDLE_MS);
-const IDLE_MS: u64 = 1000;
-/// The first pause after an action, if the node is not at rest. The pauses grow with the time since the action.
-const SOON: Duration = Duration::from_millis(10);
-/// The pause between two checks for old workers. It grows likewise, because most of them end soon.
-const LOOK: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_millis(50);
+const IDLE_INTERVAL: Duration = Duration::from_millis(IDLE_INTERVAL_MS);
+const IDLE_INTERVAL_MS: u64 = 1000;
+/// The first pause after an action, if the node is not at rest. Later pauses grow with the time
+/// since the action.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+/// The shortest and the longest pause between two checks for old workers.
+const OLD_WORKER_POLL: RangeInclusive<Duration> =
+    Duration::from_millis(10)..=Duration::from_millis(50);
+/// That pause is the time since the last action divided by this, because most old workers end soon.
+const OLD_WORKER_POLL_DIVISOR: u32 = 50;
 
 /// Where artifacts come from.
 #[async_trait]
 pub trait ArtifactSource: Send + Sync {
-    /// A large artifact gets a file in the directory `temporary`.
+    /// Fetches the artifact with this digest. A large one is spooled to the directory `temporary`.
     ///
     /// # Errors
     /// Any reason why the fetch failed; the agent retries it.
@@ -64,7 +79,9 @@ pub struct Agent {
     /// Specs from the control plane, newest last.
     pub specs: mpsc::Receiver<NodeSpec>,
     pub status: watch::Sender<NodeStatus>,
+    /// Progress of deleting or re-creating Kong's plugin entities; see [`crate::entities`].
     pub entities: watch::Receiver<Option<EntityReport>>,
+    /// The last comparison of Kong's plugin configurations with those that kctl manages.
     pub comparisons: watch::Receiver<Option<ConfigReport>>,
     pub policy: AgentPolicy,
     /// The node's own keys; see [`crate::config::Config::signed_by`].
@@ -83,19 +100,18 @@ impl Agent {
         let status = self.status.clone();
         tokio::select! {
             biased;
-            () = self.follow(shutdown) => {}
+            () = self.follow_specs(shutdown) => {}
             () = monitor.run(&*gateway, &status) => {}
         }
     }
 
-    async fn follow(mut self, shutdown: CancellationToken) {
-        self.accepted
-            .send_replace(self.ledger.record().spec.clone());
-        let mut verified = ProofCache::default();
+    async fn follow_specs(mut self, shutdown: CancellationToken) {
+        self.publish_accepted_spec();
+        let mut proof_cache = ProofCache::default();
         let mut repairs = Repairs::default();
-        let mut acted = Instant::now();
-        // The last observation of Kong, kept across actions that do not touch Kong.
-        let mut untouched: Option<(Instant, KongObservation)> = None;
+        let mut last_action_at = Instant::now();
+        // The last observation of Kong with its time, kept across actions that do not touch Kong.
+        let mut cached_observation: Option<(Instant, KongObservation)> = None;
 
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
@@ -103,65 +119,59 @@ impl Agent {
                 self.accept(spec);
             }
 
-            let known = untouched.take().filter(|(seen, _)| seen.elapsed() < IDLE);
-            let reused = known.is_some();
-            let (seen, kong) = match known {
-                Some(known) => known,
+            let recent_observation = cached_observation
+                .take()
+                .filter(|(observed_at, _)| observed_at.elapsed() < IDLE_INTERVAL);
+            let is_observation_cached = recent_observation.is_some();
+            let (observed_at, kong) = match recent_observation {
+                Some(observation) => observation,
                 None => {
                     self.gateway.tend_servers().await;
                     (Instant::now(), self.gateway.observe().await)
                 }
             };
-            let observed = self.observed(&mut verified, &mut repairs, kong).await;
+            let observed = self
+                .observe_node(&mut proof_cache, &mut repairs, kong)
+                .await;
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
-            self.monitor
-                .turn(&*self.gateway, spec.as_ref(), &observed)
-                .await;
-            self.publish(spec.as_ref(), &observed, None);
+            let spec = spec.as_ref();
+            self.monitor.on_turn(&*self.gateway, spec, &observed).await;
+            self.publish(spec, &observed, None);
 
-            // Take only the first action. It may change the node, so the next turn decides again.
-            let record = self.ledger.record();
-            let action_at = |time| {
-                reconcile(spec.as_ref()?, &observed, &record.attempts, time)
-                    .into_iter()
-                    .next()
-            };
-            let action = action_at(Timestamp::now());
-            let prepares = matches!(
+            let action = self.choose_action(spec, &observed, Timestamp::now());
+            let leaves_kong_untouched = matches!(
                 action,
                 Some(Action::Fetch { .. } | Action::Preflight { .. })
             );
-            // An enactment observes Kong again before it changes anything. All other actions need a fresh observation.
-            if reused && !prepares && !matches!(action, Some(Action::Enact { .. })) {
+            let is_enact = matches!(action, Some(Action::Enact { .. }));
+            // `Enact` observes Kong again before it changes anything. Every other decision that
+            // concerns the running Kong needs a fresh observation.
+            if is_observation_cached && !leaves_kong_untouched && !is_enact {
                 continue;
             }
 
             if let Some(action) = action {
+                // Once repairs have stopped, `RollBack` only polls, and would flood the log.
                 if action != Action::RollBack || observed.repairs_stopped.is_none() {
                     tracing::info!("{action}");
                 }
                 repairs.begin(&action, &observed);
-                let enacts = matches!(action, Action::Enact { .. });
-                self.execute(action, spec.as_ref(), &observed).await;
-                if enacts && self.ledger.record().proven != observed.proven {
-                    verified.just_proven(&observed.kong, self.ledger.record().proven.clone());
+                self.execute(action, spec, &observed).await;
+
+                if is_enact && self.ledger.record().proven != observed.proven {
+                    proof_cache.record_proof(&observed.kong, self.ledger.record().proven.clone());
                 }
-                untouched = prepares.then_some((seen, observed.kong));
-                acted = Instant::now();
+                if leaves_kong_untouched {
+                    cached_observation = Some((observed_at, observed.kong));
+                }
+                last_action_at = Instant::now();
                 continue;
             }
 
-            // An observation costs Kong some milliseconds, so the agent hurries only if time alone may change something.
-            let is_at_rest =
-                observed.kong.facts.ready && action_at(Timestamp::now().plus_ms(IDLE_MS)).is_none();
-            let pause = if is_at_rest {
-                IDLE
-            } else {
-                acted.elapsed().clamp(SOON, IDLE)
-            };
-
+            let pause = self.choose_pause(spec, &observed, last_action_at);
+            let old_workers = observed.kong.facts.old_workers;
             // All arms only wait, so dropping them loses nothing.
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -172,30 +182,68 @@ impl Agent {
                 _ = self.entities.changed() => {}
                 Ok(()) = self.comparisons.changed() => {}
                 () = tokio::time::sleep(pause) => {}
-                () = old_worker_ends(&*self.gateway, observed.kong.facts.old_workers, acted) => {}
+                () = wait_for_old_worker_exit(&*self.gateway, old_workers, last_action_at) => {}
             }
         }
     }
 
+    /// Returns only the first action that is due at `time`. It may change the node, so the next
+    /// turn decides again.
+    fn choose_action(
+        &self,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+        time: Timestamp,
+    ) -> Option<Action> {
+        let attempts = &self.ledger.record().attempts;
+        reconcile(spec?, observed, attempts, time)
+            .into_iter()
+            .next()
+    }
+
+    /// Returns how long to sleep when no action is due. An observation costs Kong some
+    /// milliseconds, so the agent hurries only if time alone may change something.
+    fn choose_pause(
+        &self,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+        last_action_at: Instant,
+    ) -> Duration {
+        let after_idle_pause = Timestamp::now().plus_ms(IDLE_INTERVAL_MS);
+        let is_at_rest = observed.kong.facts.ready
+            && self
+                .choose_action(spec, observed, after_idle_pause)
+                .is_none();
+        if is_at_rest {
+            IDLE_INTERVAL
+        } else {
+            last_action_at.elapsed().clamp(MIN_PAUSE, IDLE_INTERVAL)
+        }
+    }
+
+    fn publish_accepted_spec(&self) {
+        self.accepted
+            .send_replace(self.ledger.record().spec.clone());
+    }
+
+    /// Stores `spec` in the ledger, unless the ledger has a newer one or rejects it.
     fn accept(&mut self, spec: NodeSpec) {
         match self.ledger.accept(spec) {
-            Ok(true) => drop(
-                self.accepted
-                    .send_replace(self.ledger.record().spec.clone()),
-            ),
+            Ok(true) => self.publish_accepted_spec(),
             Ok(false) => {}
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
     }
 
-    async fn observed(
+    /// Combines the observation of Kong with the ledger and the plugin files.
+    async fn observe_node(
         &self,
-        verified: &mut ProofCache,
+        proof_cache: &mut ProofCache,
         repairs: &mut Repairs,
         kong: KongObservation,
     ) -> NodeObservation {
         let record = self.ledger.record();
-        let unproven = verified
+        let proof_failure = proof_cache
             .check(&*self.gateway, &record.proven, &kong)
             .await
             .err();
@@ -205,7 +253,7 @@ impl Agent {
             stored,
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
-            proof_holds: unproven.is_none(),
+            proof_holds: proof_failure.is_none(),
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             takeovers: record.takeovers.clone(),
@@ -227,20 +275,29 @@ impl Agent {
             hook_failure: self.balancer.failure(),
             repairs_stopped: None,
         };
-        observed.repairs_stopped =
-            repairs.observe(record.spec.as_ref(), &observed, unproven, Timestamp::now());
-        observed.idle_link_dirs = !self.packages.idle_link_dirs(&used(&observed)).is_empty();
+        // These two fields are computed from the others.
+        observed.repairs_stopped = repairs.observe(
+            record.spec.as_ref(),
+            &observed,
+            proof_failure,
+            Timestamp::now(),
+        );
+        observed.idle_link_dirs = !self
+            .packages
+            .idle_link_dirs(&link_dirs_in_use(&observed))
+            .is_empty();
         observed
     }
 
+    /// Publishes the node's status. `current_step` tells which plugins the agent works on, and how.
     fn publish(
         &self,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
-        doing: Option<(&[PluginName], StepWord)>,
+        current_step: Option<(&[PluginName], StepWord)>,
     ) {
         let record = self.ledger.record();
-        let mut status = status::compose(spec, observed, &record.attempts, doing);
+        let mut status = status::compose(spec, observed, &record.attempts, current_step);
         status.task = self.entities.borrow().clone();
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
@@ -249,7 +306,7 @@ impl Agent {
             status.conditions.extend(report.conditions(task));
         }
         self.monitor.add_to(&mut status);
-        send(&self.status, status);
+        send_if_changed(&self.status, status);
     }
 
     async fn execute(
@@ -269,39 +326,7 @@ impl Agent {
                     observed,
                     Some((std::slice::from_ref(&plugin), StepWord::Fetching)),
                 );
-                if let Err(fault) = self.check_signature(spec, &plugin, &release.digest) {
-                    return self.fail(&plugin, grant, fault.into());
-                }
-
-                let placed = match self
-                    .artifacts
-                    .fetch(&release.digest, &self.packages.staging_dir())
-                    .await
-                {
-                    Ok(bytes) => {
-                        let lua_path = observed.kong.lua_path.as_deref();
-                        self.packages
-                            .stage(&plugin, &release, bytes, lua_path)
-                            .await
-                    }
-                    Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
-                };
-
-                let damaged = observed
-                    .damaged
-                    .get(&plugin)
-                    .is_some_and(|d| d.contains(&release.placement()));
-                match placed {
-                    Ok(()) => self.ledger.update("ledger.worked", |r| {
-                        r.attempts.succeed(&plugin, grant);
-                        if damaged {
-                            r.tainted.insert(plugin.clone());
-                        }
-                    }),
-                    // Network and disk problems may pass, so retry them. Wrong bytes are final.
-                    Err(f) if may_pass(&f) => self.wait(&plugin, grant, f),
-                    Err(f) => self.fail(&plugin, grant, f),
-                }
+                self.fetch(&plugin, grant, &release, spec, observed).await;
             }
             Action::Preflight {
                 plugins,
@@ -331,7 +356,7 @@ impl Agent {
             }
             Action::Confirm => self
                 .ledger
-                .update("ledger.confirmed", |r| r.next_start.confirm()),
+                .update("ledger.confirmed", |record| record.next_start.confirm()),
             Action::Drain { plugins } => {
                 let names: Vec<PluginName> = plugins.keys().cloned().collect();
                 self.publish(spec, observed, Some((&names, StepWord::Draining)));
@@ -345,20 +370,64 @@ impl Agent {
                     observed,
                     Some((std::slice::from_ref(&plugin), StepWord::Purging)),
                 );
-                let wanted = spec.and_then(|s| s.plugins.get(&plugin));
-                let (grant, stays) = wanted
-                    .map(|p| (p.grant, p.enabled.is_some()))
-                    .unwrap_or_default();
-                if let Err(failure) = self.delete(&plugin, &placement, stays, observed).await {
-                    self.wait(&plugin, grant, failure);
+                let plugin_spec = spec.and_then(|spec| spec.plugins.get(&plugin));
+                let grant = plugin_spec.map(|spec| spec.grant).unwrap_or_default();
+                let plugin_stays = plugin_spec.is_some_and(|spec| spec.enabled.is_some());
+                if let Err(failure) = self
+                    .delete(&plugin, &placement, plugin_stays, observed)
+                    .await
+                {
+                    self.retry_later(&plugin, grant, failure);
                 }
             }
             Action::DeleteIdleLinkDirs => {
-                if let Err(failure) = self.collect(observed).await {
+                if let Err(failure) = self.delete_idle_link_dirs(observed).await {
                     tracing::warn!(%failure, "could not delete old generations");
-                    tokio::time::sleep(IDLE).await;
+                    tokio::time::sleep(IDLE_INTERVAL).await;
                 }
             }
+        }
+    }
+
+    /// Downloads a release, stages its files, and records the outcome.
+    async fn fetch(
+        &mut self,
+        plugin: &PluginName,
+        grant: Grant,
+        release: &ReleaseRef,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) {
+        if let Err(fault) = self.check_signature(spec, plugin, &release.digest) {
+            return self.fail(plugin, grant, fault.into());
+        }
+
+        let staging_dir = self.packages.staging_dir();
+        let outcome = match self.artifacts.fetch(&release.digest, &staging_dir).await {
+            Ok(artifact) => {
+                let lua_path = observed.kong.lua_path.as_deref();
+                self.packages
+                    .stage(plugin, release, artifact, lua_path)
+                    .await
+            }
+            Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
+        };
+
+        let was_damaged = observed
+            .damaged
+            .get(plugin)
+            .is_some_and(|placements| placements.contains(&release.placement()));
+        match outcome {
+            Ok(()) => self.ledger.update("ledger.worked", |record| {
+                record.attempts.succeed(plugin, grant);
+                // Kong may have loaded the damaged files, so the plugin still needs a reload.
+                if was_damaged {
+                    record.tainted.insert(plugin.clone());
+                }
+            }),
+            // Network and disk problems may pass, so retry them. Wrong bytes are final.
+            Err(failure) if is_transient(&failure) => self.retry_later(plugin, grant, failure),
+            Err(failure) => self.fail(plugin, grant, failure),
         }
     }
 
@@ -373,54 +442,59 @@ impl Agent {
         })
     }
 
+    /// Creates a new link directory for `wanted`.
     fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
         self.packages
             .link(self.ledger.reserve_link_dir_number(), wanted, links)
     }
 
     /// Deletes the link directories that nothing uses, and ends the plugin servers that only they needed.
-    async fn collect(&self, observed: &NodeObservation) -> Result<(), Failure> {
+    async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
         self.gateway.tend_servers().await;
-        self.packages.collect(&used(observed))
+        self.packages.collect(&link_dirs_in_use(observed))
     }
 
-    /// Undoes a placement. `stays` means that another release of the plugin remains.
+    /// Undoes a placement. `plugin_stays` means that another release of the plugin remains.
     async fn delete(
         &mut self,
         plugin: &PluginName,
         placement: &Placement,
-        stays: bool,
+        plugin_stays: bool,
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
         // Delete the link directories that link to the files first, so that no dangling link remains.
-        self.collect(observed).await?;
-        if !stays && self.packages.is_reachable(plugin, placement) {
-            self.nobody_requires(plugin, placement, observed).await?;
+        self.delete_idle_link_dirs(observed).await?;
+        if !plugin_stays && self.packages.is_reachable(plugin, placement) {
+            self.ensure_files_not_required(plugin, placement, observed)
+                .await?;
         }
         self.packages.remove(plugin, placement).await
     }
 
+    /// Records a final failure. Only a new grant lets the agent try again.
     fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
         tracing::warn!(%plugin, %grant, %failure, "failed");
-        self.ledger
-            .update("ledger.failed", |r| r.attempts.fail(plugin, grant, failure));
+        self.ledger.update("ledger.failed", |record| {
+            record.attempts.fail(plugin, grant, failure)
+        });
     }
 
-    fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
+    fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
         tracing::info!(%plugin, %grant, %why, "waiting");
-        self.ledger.update("ledger.waits", |r| {
-            r.attempts.wait(plugin, grant, why, Timestamp::now())
+        self.ledger.update("ledger.waits", |record| {
+            record.attempts.wait(plugin, grant, why, Timestamp::now())
         });
     }
 }
 
 /// Waits until fewer than `old_workers` old workers of Kong are left. `since` is the time of the last action.
-async fn old_worker_ends(gateway: &dyn Gateway, old_workers: u32, since: Instant) {
+async fn wait_for_old_worker_exit(gateway: &dyn Gateway, old_workers: u32, since: Instant) {
     if old_workers == 0 {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep((since.elapsed() / 50).clamp(*LOOK.start(), *LOOK.end())).await;
+        let pause = since.elapsed() / OLD_WORKER_POLL_DIVISOR;
+        tokio::time::sleep(pause.clamp(*OLD_WORKER_POLL.start(), *OLD_WORKER_POLL.end())).await;
         if gateway.old_workers() < old_workers {
             return;
         }
@@ -428,7 +502,7 @@ async fn old_worker_ends(gateway: &dyn Gateway, old_workers: u32, since: Instant
 }
 
 /// Whether a retry may succeed without any change.
-fn may_pass(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     matches!(
         failure.code,
         Code::FETCH_FAILED | Code::DISK_FULL | Code::TREE_BUSY | Code::DATABASE_UNREACHABLE
@@ -436,14 +510,14 @@ fn may_pass(failure: &Failure) -> bool {
 }
 
 /// Link directories that may still be in use.
-fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
+fn link_dirs_in_use(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
-    let named = [
+    let current_link_dirs = [
         &kong.conf_link_dir,
         &kong.prepared_link_dir,
         &observed.proven.link_dir,
     ];
-    named
+    current_link_dirs
         .into_iter()
         .flatten()
         .chain(&kong.old_link_dirs)
@@ -451,7 +525,7 @@ fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-fn send(status: &watch::Sender<NodeStatus>, new: NodeStatus) {
+fn send_if_changed(status: &watch::Sender<NodeStatus>, new: NodeStatus) {
     status.send_if_modified(|old| {
         let changed = *old != new;
         if changed {

@@ -1,4 +1,14 @@
-//! Records what was tried under which grant, and when to retry.
+//! The agent's memory of what it has tried for each plugin. It is part of the ledger.
+//!
+//! A *grant* is the position in the Raft log that allowed the node to change a plugin. Under one
+//! grant, a try ends in one of three ways:
+//!
+//! - It succeeds. For a preflight (the test in a scratch Kong), the release is kept as *passed*.
+//! - It has to *wait*, and is retried with exponential backoff.
+//! - It *fails*, and is not retried until a new grant arrives.
+//!
+//! Several plugins may share a preflight or a reload. If that fails, they are retried *alone*, to
+//! find the faulty one.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -10,11 +20,15 @@ use kctl_shared::spec::{Failure, Grant, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Shortest and longest pause before a retry.
-const PAUSE_MS: (u64, u64) = (500, 5_000);
+/// The pause before the first retry. It doubles with every further one.
+const MIN_PAUSE_MS: u64 = 500;
+const MAX_PAUSE_MS: u64 = 5_000;
+/// Keeps the doubling from overflowing.
+const MAX_DOUBLINGS: u32 = 10;
 /// Longest pause while the database is away: the next try may be a rollback.
 const DATABASE_PAUSE_MS: u64 = 1_000;
 
+/// How many passed preflights a plugin keeps. The release to test and the one to run may differ.
 const KEPT_PASSES: usize = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,13 +39,14 @@ pub struct Attempts {
     pub rollback_obstacle: Option<Failure>,
 }
 
+/// What happened to one plugin under its latest grant.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Attempt {
     grant: Grant,
-    /// Final for the grant.
+    /// Why the agent has given up under this grant.
     failure: Option<Failure>,
-    /// Releases that passed the preflight, newest last; `None`: the list without the plugin passed. Keeps two, because
-    /// the release to test and the release to run may differ.
+    /// Releases that passed the preflight, newest last. `None` means that the list passed without
+    /// the plugin.
     passed: Vec<Option<ReleaseRef>>,
     /// Those of `passed` with which a scratch Kong also started.
     #[serde(default)]
@@ -48,15 +63,19 @@ struct Attempt {
     in_use: bool,
     /// A preflight has passed under this grant.
     #[serde(skip)]
-    is_tried: bool,
+    has_passed_under_grant: bool,
+    /// Why the last try has to be repeated.
     #[serde(skip)]
     waiting: Option<Failure>,
+    /// How many tries in a row have ended with a wait.
     #[serde(skip)]
     pauses: u32,
+    /// The earliest time of the next try.
     #[serde(skip)]
     not_before: Timestamp,
 }
 
+/// A passed preflight that tested changes of several plugins at once.
 #[derive(Clone, Debug, PartialEq)]
 struct SharedPass {
     how: Preflight,
@@ -65,7 +84,7 @@ struct SharedPass {
 }
 
 impl Attempt {
-    fn passed_alone(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
+    fn has_passed_alone(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
         let passed = if how == Preflight::Boot {
             &self.booted
         } else {
@@ -74,6 +93,7 @@ impl Attempt {
         passed.iter().any(|p| p.as_ref() == release)
     }
 
+    /// The last shared preflight, if it tested this release of the plugin.
     fn shared_pass(
         &self,
         plugin: &PluginName,
@@ -89,12 +109,14 @@ impl Attempt {
 }
 
 impl Attempts {
-    fn of(&self, plugin: &PluginName, grant: Grant) -> Option<&Attempt> {
-        self.plugins.get(plugin).filter(|a| a.grant == grant)
+    fn get(&self, plugin: &PluginName, grant: Grant) -> Option<&Attempt> {
+        self.plugins
+            .get(plugin)
+            .filter(|attempt| attempt.grant == grant)
     }
 
     /// The attempt to edit. A new grant resets everything except passed preflights.
-    fn edit(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
+    fn entry(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
         let attempt = self.plugins.entry(plugin.clone()).or_default();
         if attempt.grant != grant {
             let Attempt {
@@ -115,24 +137,25 @@ impl Attempts {
     }
 
     pub fn failure(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
-        self.of(plugin, grant)?.failure.as_ref()
+        self.get(plugin, grant)?.failure.as_ref()
     }
 
     pub fn waiting(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
-        self.of(plugin, grant)?.waiting.as_ref()
+        self.get(plugin, grant)?.waiting.as_ref()
     }
 
     /// The reason to wait, if more than one try has ended with a wait.
     pub fn repeated_wait(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
-        self.of(plugin, grant)
-            .filter(|a| a.pauses > 1)?
+        self.get(plugin, grant)
+            .filter(|attempt| attempt.pauses > 1)?
             .waiting
             .as_ref()
     }
 
     /// Whether the last try waited because Kong's configuration uses a plugin that it would have dropped.
     pub fn was_in_use(&self, plugin: &PluginName, grant: Grant) -> bool {
-        self.of(plugin, grant).is_some_and(|a| a.in_use)
+        self.get(plugin, grant)
+            .is_some_and(|attempt| attempt.in_use)
     }
 
     /// Whether the list with this release, or without the plugin, passed the preflight recently. The grant does not
@@ -143,9 +166,10 @@ impl Attempts {
         release: Option<&ReleaseRef>,
         how: Preflight,
     ) -> bool {
-        self.plugins.get(plugin).is_some_and(|a| {
-            a.passed_alone(release, how)
-                || a.shared_pass(plugin, release)
+        self.plugins.get(plugin).is_some_and(|attempt| {
+            attempt.has_passed_alone(release, how)
+                || attempt
+                    .shared_pass(plugin, release)
                     .is_some_and(|shared| shared.how >= how)
         })
     }
@@ -160,7 +184,7 @@ impl Attempts {
         let release = wanted.listed.get(plugin);
         let shared = attempt
             .shared_pass(plugin, release)
-            .filter(|s| !attempt.passed_alone(release, s.how))?;
+            .filter(|s| !attempt.has_passed_alone(release, s.how))?;
         let lacks_one = shared
             .releases
             .iter()
@@ -177,44 +201,49 @@ impl Attempts {
         release: &ReleaseRef,
         how: Preflight,
     ) -> bool {
-        self.of(plugin, grant).is_some_and(|a| a.is_tried)
+        self.get(plugin, grant)
+            .is_some_and(|attempt| attempt.has_passed_under_grant)
             && self.has_passed(plugin, Some(release), how)
     }
 
     /// Whether the plugin may be worked on under this grant now.
     pub fn may_try(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> bool {
-        self.of(plugin, grant)
-            .is_none_or(|a| a.failure.is_none() && now >= a.not_before)
+        self.get(plugin, grant)
+            .is_none_or(|attempt| attempt.failure.is_none() && now >= attempt.not_before)
     }
 
     /// Whether the plugin waits for its next retry.
     pub fn is_pausing(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> bool {
-        self.of(plugin, grant).is_some_and(|a| now < a.not_before)
+        self.get(plugin, grant)
+            .is_some_and(|attempt| now < attempt.not_before)
     }
 
+    /// Whether the plugin must not share a preflight or reload, because a shared one has failed.
     pub fn must_go_alone(&self, plugin: &PluginName, grant: Grant) -> bool {
-        self.of(plugin, grant).is_some_and(|a| a.alone)
+        self.get(plugin, grant).is_some_and(|attempt| attempt.alone)
     }
 
     /// Records that a change of these plugins failed for good. Returns whether all of them count as failed. If several
     /// plugins fail together, any of them may be the cause, so each is tried alone next, unless that has happened
     /// already.
     pub fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
-        let parted = plugins
+        let were_tried_alone = plugins
             .iter()
             .all(|(plugin, grant)| self.must_go_alone(plugin, *grant));
-        let failed = parted || plugins.len() == 1;
+        let is_final = were_tried_alone || plugins.len() == 1;
         for (plugin, grant) in plugins {
-            if failed {
+            if is_final {
                 self.fail(plugin, *grant, failure.clone());
             } else {
-                self.edit(plugin, *grant).alone = true;
+                self.entry(plugin, *grant).alone = true;
             }
         }
-        failed
+        is_final
     }
 
-    /// As [`Self::give_up`], for a preflight. Only the plugins that Kong's message names go alone next, if it names any.
+    /// Like [`Self::give_up`], for a preflight. If Kong's message names some of the plugins, only
+    /// these are tried alone next.
+    // RENAME: record_failed_preflight
     pub fn reject(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
         let mut suspects = plugins.clone();
         suspects.retain(|plugin, grant| {
@@ -223,41 +252,46 @@ impl Attempts {
         if plugins.len() == 1 || suspects.is_empty() {
             return self.give_up(plugins, failure);
         }
-        suspects
-            .iter()
-            .for_each(|(plugin, grant)| self.edit(plugin, *grant).alone = true);
+        for (plugin, grant) in &suspects {
+            self.entry(plugin, *grant).alone = true;
+        }
         false
     }
 
+    /// Records a failure that is final for this grant.
     pub fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
-        let attempt = self.edit(plugin, grant);
+        let attempt = self.entry(plugin, grant);
         attempt.failure = Some(failure);
         attempt.waiting = None;
     }
 
     /// Records why the plugin waits, without a pause.
     pub fn note_obstacle(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
-        self.edit(plugin, grant).waiting = Some(why);
+        self.entry(plugin, grant).waiting = Some(why);
     }
 
+    /// Records why the plugin waits, and schedules its next try.
+    // RENAME: retry_later
     pub fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
-        let attempt = self.edit(plugin, grant);
-        let longest = if why.code == Code::DATABASE_UNREACHABLE {
+        let attempt = self.entry(plugin, grant);
+        let max_pause = if why.code == Code::DATABASE_UNREACHABLE {
             DATABASE_PAUSE_MS
         } else {
-            PAUSE_MS.1
+            MAX_PAUSE_MS
         };
         attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
-        let pause = (PAUSE_MS.0 << attempt.pauses.min(10)).min(longest);
+        let pause = (MIN_PAUSE_MS << attempt.pauses.min(MAX_DOUBLINGS)).min(max_pause);
         attempt.pauses += 1;
         attempt.not_before = now.plus_ms(pause);
     }
 
     /// Records a success and ends the pause.
     pub fn succeed(&mut self, plugin: &PluginName, grant: Grant) {
-        let attempt = self.edit(plugin, grant);
-        (attempt.waiting, attempt.pauses, attempt.not_before) = (None, 0, Timestamp(0));
+        let attempt = self.entry(plugin, grant);
+        attempt.waiting = None;
+        attempt.pauses = 0;
+        attempt.not_before = Timestamp(0);
         attempt.in_use = false;
     }
 
@@ -269,7 +303,9 @@ impl Attempts {
         how: Preflight,
     ) {
         let release = |plugin: &PluginName| wanted.listed.get(plugin).cloned();
-        if let Some((plugin, grant)) = plugins.first_key_value().filter(|_| plugins.len() == 1) {
+        if plugins.len() == 1
+            && let Some((plugin, grant)) = plugins.first_key_value()
+        {
             return self.pass(plugin, *grant, release(plugin), how);
         }
 
@@ -279,11 +315,13 @@ impl Attempts {
         };
         for (plugin, grant) in plugins {
             self.succeed(plugin, *grant);
-            let attempt = self.edit(plugin, *grant);
-            (attempt.is_tried, attempt.shared) = (true, Some(shared.clone()));
+            let attempt = self.entry(plugin, *grant);
+            attempt.has_passed_under_grant = true;
+            attempt.shared = Some(shared.clone());
         }
     }
 
+    /// Records that a preflight of this plugin alone has passed.
     pub fn pass(
         &mut self,
         plugin: &PluginName,
@@ -292,8 +330,8 @@ impl Attempts {
         how: Preflight,
     ) {
         self.succeed(plugin, grant);
-        let attempt = self.edit(plugin, grant);
-        attempt.is_tried = true;
+        let attempt = self.entry(plugin, grant);
+        attempt.has_passed_under_grant = true;
         attempt.passed.retain(|p| *p != release);
         attempt.passed.push(release.clone());
         if attempt.passed.len() > KEPT_PASSES {

@@ -1,9 +1,17 @@
 //! The boot gate: `sync --once`, run before Kong starts.
 //!
-//! Prepares the node's files, link directory and kong.conf, so that the next Kong starts with the plugins that
-//! its group's configuration refers to. Uses the spec of the control plane, or the last known spec if no member
-//! answers. Does not run `kong prepare` and signals no process: Kong's own unit prepares, in the environment that only
-//! it knows. An agent that starts later finds everything in place and proves it without a reload.
+//! It prepares the node so that the next Kong starts with the plugins that its group's
+//! configuration refers to:
+//!
+//! 1. Get the spec from the control plane, or take the last known one if no member answers.
+//! 2. Decide which releases Kong should load ([`plan`]).
+//! 3. Fetch missing files, and link them in a link directory.
+//! 4. Test that Kong can load them.
+//! 5. Write kong.conf.
+//!
+//! It does not run `kong prepare` and signals no process: Kong's own unit prepares, in the
+//! environment that only it knows. An agent that starts later finds everything in place and proves
+//! it without a reload.
 //!
 //! Beside a running agent, the boot gate only deletes stale sockets. It keeps Kong down only for a plugin; see [`Obstacle`].
 
@@ -16,6 +24,7 @@ pub(crate) mod unregistered;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -30,18 +39,19 @@ use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits, LoadVerdict};
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{stale_sockets, start_environment};
-use crate::gateway::{Runtime as _, WantedPlugins};
+use crate::gateway::{KongObservation, Runtime as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
 use fallback::Fallback;
 use files::Files;
 pub use learn::enroll;
-use learn::{Learned, NoSpecReason, learn};
+use learn::{NoSpecReason, SpecLookup, look_up_spec};
 pub use obstacle::Obstacle;
 
-/// How long a node that has left its cluster waits for a spec.
-const GLANCE: Duration = Duration::from_secs(1);
-const RELEASED: &str = "this node was decommissioned with its plugins; nothing was changed";
+/// How long to wait for a spec if no answer is expected; see [`choose_spec_timeout`].
+const SHORT_WAIT: Duration = Duration::from_secs(1);
+const DECOMMISSIONED_MESSAGE: &str =
+    "this node was decommissioned with its plugins; nothing was changed";
 
 /// The boot gate's command line.
 pub fn command(daemon: Daemon) -> Command {
@@ -67,49 +77,64 @@ pub fn command(daemon: Daemon) -> Command {
 /// Runs the boot gate; exit code 0 when Kong may start.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, config, shutdown| {
-        let options = BootGateOptions::of(args);
+        let options = BootGateOptions::from_args(args);
         async move {
             let prepare = async { gate(&Config::load(&config)?, &options).await };
-            let ended = tokio::select! {
+            let outcome = tokio::select! {
                 () = shutdown.cancelled() => {
                     let fault = Fault::new(Code::INTERRUPTED, "interrupted before the node was ready");
                     Err(Obstacle::Plugin(fault.hint("run it again")))
                 }
-                ended = prepare => ended,
+                outcome = prepare => outcome,
             };
-            match ended {
-                Ok(Prepared { sentence, untested: None, .. }) => println!("✔ {sentence}; Kong may start"),
-                Ok(Prepared { sentence, untested: Some(why), .. }) => {
-                    eprintln!("⚠ the plugins were not tested: {why}");
-                    println!("⚠ {sentence}; Kong may start");
-                }
-                Err(Obstacle::Other(fault)) => {
-                    eprintln!(
-                        "⚠ {fault}\n  {}\n  Kong starts with the present files and kong.conf",
-                        fault.hint
-                    );
-                }
-                Err(Obstacle::Plugin(fault)) if options.best_effort => {
-                    eprintln!(
-                        "⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)"
-                    );
-                }
-                Err(Obstacle::Plugin(fault)) => return Err(fault),
-            }
-            Ok(())
+            print_outcome(outcome, &options)
         }
     })
+}
+
+/// Prints the outcome if Kong may start. Otherwise returns the fault that keeps Kong down.
+fn print_outcome(
+    outcome: Result<Prepared, Obstacle>,
+    options: &BootGateOptions,
+) -> Result<(), Fault> {
+    match outcome {
+        Ok(Prepared {
+            sentence, untested, ..
+        }) => match untested {
+            None => println!("✔ {sentence}; Kong may start"),
+            Some(why) => {
+                eprintln!("⚠ the plugins were not tested: {why}");
+                println!("⚠ {sentence}; Kong may start");
+            }
+        },
+        Err(Obstacle::Other(fault)) => {
+            eprintln!(
+                "⚠ {fault}\n  {}\n  Kong starts with the present files and kong.conf",
+                fault.hint
+            );
+        }
+        Err(Obstacle::Plugin(fault)) if options.best_effort => {
+            eprintln!(
+                "⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)"
+            );
+        }
+        Err(Obstacle::Plugin(fault)) => return Err(fault),
+    }
+    Ok(())
 }
 
 /// Options of the command line.
 #[derive(Clone, Debug)]
 pub struct BootGateOptions {
+    /// How long to wait for the control plane.
     pub wait: Duration,
+    /// Kong may start even if a plugin is missing or fails.
     pub best_effort: bool,
     /// What Kong starts with if no member answers and the node has no earlier spec.
     pub fallback: Option<Fallback>,
     /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a migration job.
     pub registers: bool,
+    // RENAME: next_step
     pub then: NextStep,
 }
 
@@ -124,7 +149,7 @@ pub enum NextStep {
 }
 
 impl BootGateOptions {
-    fn of(args: &ArgMatches) -> Self {
+    fn from_args(args: &ArgMatches) -> Self {
         Self {
             wait: args
                 .get_one("wait")
@@ -139,12 +164,12 @@ impl BootGateOptions {
 
     /// Whether the gate goes on without a spec or a release. A container's kong.conf is new, so leaving it unchanged would lose
     /// the plugins that the node has.
-    fn uses_what_is_there(&self) -> bool {
+    fn may_start_incomplete(&self) -> bool {
         self.best_effort && self.then == NextStep::StartsKong
     }
 
     /// The end of a hint: how to start Kong despite the error.
-    fn way_out(&self) -> &'static str {
+    fn override_hint(&self) -> &'static str {
         match self.then {
             NextStep::Exits => "or let Kong start unchanged: --best-effort",
             NextStep::StartsKong => {
@@ -157,7 +182,9 @@ impl BootGateOptions {
 
 /// What Kong will start with.
 #[derive(Clone, Debug)]
+// RENAME: BootOutcome
 pub struct Prepared {
+    /// One line for the user: which plugins, from which source, and whether kong.conf changed.
     pub sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
@@ -178,7 +205,7 @@ impl Prepared {
     }
 
     /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort` accepts.
-    pub fn is_makeshift(&self, best_effort: bool) -> bool {
+    pub fn is_degraded(&self, best_effort: bool) -> bool {
         self.is_fallback || (best_effort && self.is_incomplete)
     }
 
@@ -198,159 +225,207 @@ impl Prepared {
 /// # Errors
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
+// RENAME: prepare_node
 pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared, Obstacle> {
-    let located = config.kong()?;
+    let kong_config = config.kong()?;
     if options.then == NextStep::Exits {
-        stale_sockets::sweep(&located.prefix).await;
+        stale_sockets::sweep(&kong_config.prefix).await;
     }
     let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
-            return beside_agent(config).map(Prepared::unchanged);
+            return check_beside_agent(config).map(Prepared::unchanged);
         }
         opened => opened?.start(&config.node),
     };
-    let kong = Kong::with_limits(located, Limits::default());
-    let seen = kong.observe().await;
-    if seen.facts.master_pid != 0 {
+    let kong = Kong::with_limits(kong_config, Limits::default());
+    let observed = kong.observe().await;
+    if observed.facts.master_pid != 0 {
         return Ok(Prepared::unchanged(
             "Kong is already running; nothing was changed",
         ));
     }
-    // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled. After a start from the
-    // fallback, an earlier container of the pod has waited already.
-    let has_waited = options.fallback.is_some() && ledger.record().fallback.is_some();
-    let wait = if is_released(ledger.record()) || has_waited {
-        options.wait.min(GLANCE)
-    } else {
-        options.wait
-    };
+
+    // Get the spec.
+    let wait = choose_spec_timeout(options, ledger.record());
     let status = NodeStatus {
-        kong: seen.facts.clone(),
+        kong: observed.facts.clone(),
         ..NodeStatus::default()
     };
-    let Learned {
-        missed,
+    let SpecLookup {
+        no_spec_reason,
         mut sources,
-    } = learn(config, wait, options.registers, &mut ledger, status).await;
+    } = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
-    // A container's kong.conf is new, so it needs the plugins that the node keeps.
+    // A container goes on even then: its kong.conf is new, and needs the plugins that the node keeps.
     if is_released(record) && options.then == NextStep::Exits {
-        return Ok(Prepared::unchanged(RELEASED));
+        return Ok(Prepared::unchanged(DECOMMISSIONED_MESSAGE));
     }
     let spec =
-        spec_to_follow(config, options, record, missed.as_ref()).map_err(Obstacle::Plugin)?;
-    let fallback = options.fallback.as_ref().filter(|_| spec.is_none());
-    sources.splice(
-        ..0,
-        options
-            .fallback
-            .clone()
-            .map(|fallback| Box::new(fallback) as _),
-    );
+        choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
 
-    let names = match (&seen.conf_plugins, &seen.trouble) {
-        (Some(names), _) => names.clone(),
-        (None, Some(trouble)) => return Err(trouble.clone().into()),
-        (None, None) => Vec::new(),
+    // The fallback decides on the plugins only without a spec, but it always offers its files.
+    let fallback = if spec.is_none() {
+        options.fallback.as_ref()
+    } else {
+        None
     };
-    let plan = match (&spec, options.then) {
-        (Some(spec), NextStep::Exits) => plan::plan(spec, record, &names),
-        (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
-        (None, _) => plan::without_spec(record, fallback, options.best_effort),
-    };
-    plan.notes.iter().for_each(|note| tracing::warn!("{note}"));
-    let mut wanted = plan.wanted;
-    let own_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
+    if let Some(fallback) = &options.fallback {
+        sources.insert(0, Box::new(fallback.clone()));
+    }
 
+    let mut wanted = choose_plugins(options, spec.as_ref(), record, &observed)?;
+    let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
+
+    // Put the files in place.
     let packages = Packages::of(config)?;
-    let lua_path = seen.lua_path.as_deref();
-    let signed = spec
-        .as_ref()
-        .map(|spec| &spec.signed)
-        .or(fallback.map(|fallback| &fallback.signed));
+    let signed = match &spec {
+        Some(spec) => Some(&spec.signed),
+        None => fallback.map(|fallback| &fallback.signed),
+    };
     let files = Files {
         config,
         options,
         sources: &sources,
         packages: &packages,
         signed,
-        lua_path,
+        lua_path: observed.lua_path.as_deref(),
     };
-    let lacking = files
+    let missing_releases = files
         .provide(&mut wanted, &record.proven)
         .await
-        .map_err(Obstacle::of_files)?;
+        .map_err(Obstacle::from_file_fault)?;
     packages
         .deploy(&wanted)
         .await
         .map_err(fault)
-        .map_err(Obstacle::of_files)?;
-    let own = start_environment::own();
-    if options.then == NextStep::Exits {
-        start_environment::check(&own, &wanted)
-            .map_err(fault)
-            .map_err(Obstacle::Plugin)?;
-    }
-    let reused = seen
-        .conf_link_dir
-        .filter(|g| packages.links_exactly(g, &wanted));
-    let made = reused.is_none();
-    wanted.link_dir = match reused {
-        Some(link_dir) => Some(link_dir),
-        None => packages
-            .link(ledger.reserve_link_dir_number(), &wanted, Links::Placed)
-            .map_err(fault)
-            .map_err(Obstacle::of_files)?,
-    };
-    // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
-    let tested = match options.then {
-        NextStep::StartsKong => kong.set_up_servers(&wanted).await.map(|()| None),
-        NextStep::Exits => test(&kong, &wanted, &own).await,
-    };
-    let untested = tested.map_err(|failure| {
-        // Delete the new link directory: nothing refers to it, and the agent would delete it too.
-        wanted
-            .link_dir
-            .as_ref()
-            .filter(|_| made)
-            .map(std::fs::remove_dir_all);
-        Obstacle::of_test(failure, &kong.identity())
-    })?;
+        .map_err(Obstacle::from_file_fault)?;
+    let untested = link_and_test(
+        &kong,
+        &packages,
+        &mut ledger,
+        &mut wanted,
+        observed.conf_link_dir,
+        options.then,
+    )
+    .await?;
+
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
-    ledger.update("ledger.managed", |r| {
-        r.managed.extend(own_names);
-        r.takes_over = spec.is_none();
-        r.fallback = fallback.map(|fallback| fallback.releases.clone());
+    ledger.update("ledger.managed", |record| {
+        record.managed.extend(managed_names);
+        record.takes_over = spec.is_none();
+        record.fallback = fallback.map(|fallback| fallback.releases.clone());
     });
-    match kong.arrange(&wanted).await {
-        Ok(changed) => {
-            ledger.update("ledger.arranged", |r| match &spec {
-                Some(spec) => plan::arranged(r, spec, &wanted, config.ephemeral),
-                None => r.proven = wanted.clone(),
-            });
-            Ok(Prepared {
-                sentence: sentence(&wanted, missed.as_ref(), spec.as_ref(), &lacking, changed),
-                is_incomplete: missed.is_some() || !lacking.is_empty(),
-                is_fallback: fallback.is_some(),
-                untested,
-                plugins: wanted,
-            })
-        }
+    let has_conf_changed = match kong.arrange(&wanted).await {
+        Ok(has_conf_changed) => has_conf_changed,
         Err(failure) if failure.code == Code::KONG_RUNNING => {
-            Ok(Prepared::unchanged(failure.message))
+            return Ok(Prepared::unchanged(failure.message));
         }
-        Err(failure) => Err(failure.into()),
+        Err(failure) => return Err(failure.into()),
+    };
+    ledger.update("ledger.arranged", |record| match &spec {
+        Some(spec) => plan::arranged(record, spec, &wanted, config.ephemeral),
+        None => record.proven = wanted.clone(),
+    });
+
+    Ok(Prepared {
+        sentence: describe_outcome(
+            &wanted,
+            no_spec_reason.as_ref(),
+            spec.as_ref(),
+            &missing_releases,
+            has_conf_changed,
+        ),
+        is_incomplete: no_spec_reason.is_some() || !missing_releases.is_empty(),
+        is_fallback: fallback.is_some(),
+        untested,
+        plugins: wanted,
+    })
+}
+
+/// Returns how long to wait for a member to send the spec.
+fn choose_spec_timeout(options: &BootGateOptions, record: &LedgerState) -> Duration {
+    // After a start from the fallback, an earlier container of the pod has waited already.
+    let has_waited = options.fallback.is_some() && record.fallback.is_some();
+    // A decommissioned node gets no answer. It only checks whether the decommission was cancelled.
+    if is_released(record) || has_waited {
+        options.wait.min(SHORT_WAIT)
+    } else {
+        options.wait
     }
 }
 
-/// Starts the plugin servers, and tests the list. Returns why it could not be tested.
-async fn test(
+/// Decides which releases Kong should start with, and logs where they differ from the spec.
+fn choose_plugins(
+    options: &BootGateOptions,
+    spec: Option<&NodeSpec>,
+    record: &LedgerState,
+    observed: &KongObservation,
+) -> Result<WantedPlugins, Obstacle> {
+    let conf_plugins = match (&observed.conf_plugins, &observed.trouble) {
+        (Some(names), _) => names.clone(),
+        (None, Some(trouble)) => return Err(trouble.clone().into()),
+        (None, None) => Vec::new(),
+    };
+    let plan = match (spec, options.then) {
+        (Some(spec), NextStep::Exits) => plan::plan(spec, record, &conf_plugins),
+        (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
+        (None, _) => plan::without_spec(record, options.fallback.as_ref(), options.best_effort),
+    };
+    for note in &plan.notes {
+        tracing::warn!("{note}");
+    }
+    Ok(plan.wanted)
+}
+
+/// Gives `wanted` a link directory, and tests it unless Kong's start is the test. Reuses the
+/// directory that kong.conf names if that fits. Returns `Ok(Some(why))` if the test could not run.
+async fn link_and_test(
+    kong: &Kong,
+    packages: &Packages,
+    ledger: &mut Ledger,
+    wanted: &mut WantedPlugins,
+    conf_link_dir: Option<PathBuf>,
+    next_step: NextStep,
+) -> Result<Option<Failure>, Obstacle> {
+    let environment = start_environment::own();
+    if next_step == NextStep::Exits {
+        start_environment::check(&environment, wanted)
+            .map_err(fault)
+            .map_err(Obstacle::Plugin)?;
+    }
+
+    let reusable_link_dir = conf_link_dir.filter(|dir| packages.links_exactly(dir, wanted));
+    let is_link_dir_new = reusable_link_dir.is_none();
+    wanted.link_dir = match reusable_link_dir {
+        Some(link_dir) => Some(link_dir),
+        None => packages
+            .link(ledger.reserve_link_dir_number(), wanted, Links::Placed)
+            .map_err(fault)
+            .map_err(Obstacle::from_file_fault)?,
+    };
+
+    let outcome = match next_step {
+        // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
+        NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
+        NextStep::Exits => test_plugins(kong, wanted, &environment).await,
+    };
+    outcome.map_err(|failure| {
+        // Delete the new link directory: nothing refers to it, and the agent would delete it too.
+        if is_link_dir_new && let Some(link_dir) = &wanted.link_dir {
+            let _best_effort = std::fs::remove_dir_all(link_dir);
+        }
+        Obstacle::from_test_failure(failure, &kong.identity())
+    })
+}
+
+/// Starts the plugin servers, and tests the list. Returns `Ok(Some(why))` if the test could not run.
+async fn test_plugins(
     kong: &Kong,
     wanted: &WantedPlugins,
-    own: &Variables,
+    environment: &Variables,
 ) -> Result<Option<Failure>, Failure> {
     kong.restart_servers(wanted).await?;
-    let untested = match kong.test_load(wanted, own).await {
+    let untested = match kong.test_load(wanted, environment).await {
         LoadVerdict::Loads => None,
         LoadVerdict::Untested(why) => Some(why),
         LoadVerdict::Rejected(failure) => return Err(failure),
@@ -362,61 +437,65 @@ async fn test(
 }
 
 /// The current or the last known spec; `None` if Kong may start without one.
-fn spec_to_follow(
+fn choose_spec(
     config: &Config,
     options: &BootGateOptions,
     record: &LedgerState,
-    missed: Option<&NoSpecReason>,
+    no_spec_reason: Option<&NoSpecReason>,
 ) -> Result<Option<NodeSpec>, Fault> {
     if let Some(spec) = &record.spec {
-        if let Some(missed) = missed {
-            tracing::warn!(hint = missed.hint(), "{missed}; using the last known spec");
+        if let Some(no_spec_reason) = no_spec_reason {
+            tracing::warn!(
+                hint = no_spec_reason.hint(),
+                "{no_spec_reason}; using the last known spec"
+            );
         }
         return Ok(Some(spec.clone()));
     }
 
-    let missed = missed
+    let no_spec_reason = no_spec_reason
         .cloned()
         .unwrap_or(NoSpecReason::Silence(options.wait));
     let fault = Fault::new(
         Code::NO_SPEC,
-        format!("{missed}, and node {} has no earlier spec", config.node),
+        format!(
+            "{no_spec_reason}, and node {} has no earlier spec",
+            config.node
+        ),
     );
-    let falls_back = options.fallback.is_some() && missed.is_outage();
-    if !options.uses_what_is_there() && !falls_back {
-        return Err(fault.hint(format!("{}; {}", missed.hint(), options.way_out())));
+    let falls_back = options.fallback.is_some() && no_spec_reason.is_outage();
+    if !options.may_start_incomplete() && !falls_back {
+        return Err(fault.hint(format!(
+            "{}; {}",
+            no_spec_reason.hint(),
+            options.override_hint()
+        )));
     }
-    tracing::warn!(hint = missed.hint(), "{fault}");
+    tracing::warn!(hint = no_spec_reason.hint(), "{fault}");
     Ok(None)
 }
 
+/// Whether the node was decommissioned and keeps its plugins.
 fn is_released(record: &LedgerState) -> bool {
     record.spec.as_ref().is_some_and(|spec| spec.released)
 }
 
 /// The failure, with a hint to look its code up.
+// RENAME: to_fault
 pub(crate) fn fault(failure: Failure) -> Fault {
     let hint = format!("kctl explain {}", failure.code);
     Fault::new(failure.code, failure.message).hint(hint)
 }
 
 /// Runs while an agent holds the state directory: changes nothing, and lets Kong start if everything is in place.
-fn beside_agent(config: &Config) -> Result<String, Obstacle> {
+fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
     let record = Ledger::peek(&config.state_dir)?;
     if is_released(&record) {
-        return Ok(RELEASED.into());
+        return Ok(DECOMMISSIONED_MESSAGE.into());
     }
 
-    let running = |why: String| {
-        Err(Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING,
-            format!(
-                "Kong is not ready to start: {why}. A running agent manages this node, so nothing was changed"
-            ),
-        )
-        .hint("stop the agent, run this, then start Kong and the agent")))
-    };
     let Some(spec) = record.spec.clone() else {
-        return running("the agent has no spec yet".into());
+        return Err(not_ready("the agent has no spec yet"));
     };
 
     let kong = Kong::beside(config.kong()?, Limits::default());
@@ -426,65 +505,77 @@ fn beside_agent(config: &Config) -> Result<String, Obstacle> {
 
     for (plugin, release) in &plan.wanted.listed {
         if !names.iter().any(|name| name == plugin.as_str()) {
-            return running(format!("kong.conf does not list {plugin}"));
+            return Err(not_ready(&format!("kong.conf does not list {plugin}")));
         }
         if !packages.verify(plugin, &release.placement()) {
-            return running(format!(
+            return Err(not_ready(&format!(
                 "the files of {plugin} {} differ from the release",
                 release.version
-            ));
+            )));
         }
     }
 
-    let linked = link_dir
+    let is_linked = link_dir
         .as_ref()
         .is_some_and(|link_dir| packages.links_exactly(link_dir, &plan.wanted));
-    let in_former_directory = link_dir
-        .as_ref()
-        .zip(config.former_lua_dir.as_ref())
-        .is_some_and(|(link_dir, former)| {
+    let is_linked_in_former_dir = match (&link_dir, &config.former_lua_dir) {
+        (Some(link_dir), Some(former)) => {
             Packages::beside(former).links_exactly(link_dir, &plan.wanted)
-        });
-    if !plan.wanted.listed.is_empty() && !linked && !in_former_directory {
-        return running("kong.conf refers to another generation directory".into());
+        }
+        _ => false,
+    };
+    if !plan.wanted.listed.is_empty() && !is_linked && !is_linked_in_former_dir {
+        return Err(not_ready(
+            "kong.conf refers to another generation directory",
+        ));
     }
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
 }
 
-fn sentence(
+/// The obstacle for a node that the gate cannot prepare because an agent runs.
+fn not_ready(why: &str) -> Obstacle {
+    let message = format!(
+        "Kong is not ready to start: {why}. A running agent manages this node, so nothing was changed"
+    );
+    let hint = "stop the agent, run this, then start Kong and the agent";
+    Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING, message).hint(hint))
+}
+
+/// Builds [`Prepared::sentence`].
+fn describe_outcome(
     wanted: &WantedPlugins,
-    missed: Option<&NoSpecReason>,
+    no_spec_reason: Option<&NoSpecReason>,
     spec: Option<&NodeSpec>,
-    lacking: &[String],
-    changed: bool,
+    missing_releases: &[String],
+    has_conf_changed: bool,
 ) -> String {
-    let names = listed(&wanted.listed);
-    let source = match (spec.map(|spec| spec.generation), missed) {
+    let names = format_releases(&wanted.listed);
+    let source = match (spec.map(|spec| spec.generation), no_spec_reason) {
         (None, _) => "without a spec".to_owned(),
         (Some(generation), None) => {
             format!("as the control plane requires (generation {generation})")
         }
-        (Some(generation), Some(missed)) => {
-            format!("from the last known spec (generation {generation}), because {missed}")
+        (Some(generation), Some(no_spec_reason)) => {
+            format!("from the last known spec (generation {generation}), because {no_spec_reason}")
         }
     };
-    let except = if lacking.is_empty() {
+    let missing_note = if missing_releases.is_empty() {
         String::new()
     } else {
-        format!("; it lacks {}", lacking.join(", "))
+        format!("; it lacks {}", missing_releases.join(", "))
     };
-    let done = if changed {
+    let conf_note = if has_conf_changed {
         "kong.conf was updated"
     } else {
         "kong.conf was up to date"
     };
-    format!("{names}, {source}{except}; {done}")
+    format!("{names}, {source}{missing_note}; {conf_note}")
 }
 
-fn listed(releases: &BTreeMap<PluginName, ReleaseRef>) -> String {
+fn format_releases(releases: &BTreeMap<PluginName, ReleaseRef>) -> String {
     let names: Vec<String> = releases
         .iter()
-        .map(|(name, r)| format!("{name} {}", r.version))
+        .map(|(name, release)| format!("{name} {}", release.version))
         .collect();
     if names.is_empty() {
         "no plugins from kctl".to_owned()

@@ -1,4 +1,9 @@
-//! The certificate of this node: the control plane issues the first one for a token, and renews it.
+//! The certificate with which this node authenticates to the control plane.
+//!
+//! The node *joins* by exchanging a join token for its first certificate. The certificate is bound
+//! to the ledger's nonce, so it belongs to one installation of the agent. The agent renews it when
+//! it gets old, or when the cluster has a new authority. Alternatively, the operator provides the
+//! certificate in the files of `[tls]`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,10 +26,10 @@ use crate::leader;
 use crate::leader::TIMEOUTS;
 use crate::members::Members;
 
-/// In the state directory.
+/// The file for the certificate and its key, in the state directory.
 const FILE: &str = "certificates";
 /// How long a rejected agent tries its join token before it goes on with its certificate.
-const TRIAL: Duration = Duration::from_secs(10);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shortest time between two renewals because of age. To a clock that is days ahead, every new certificate looks old.
 const RENEW_EVERY: Duration = Duration::from_secs(3_600);
 
@@ -33,9 +38,9 @@ pub struct Certificates {
     node: NodeId,
     keys: Keys,
     source: Source,
-    renewed: Arc<Mutex<Option<Instant>>>,
+    last_renewal: Arc<Mutex<Option<Instant>>>,
     /// The join token, if the start did not need it.
-    spare: Arc<Mutex<Option<JoinCredentials>>>,
+    unused_token: Arc<Mutex<Option<JoinCredentials>>>,
 }
 
 #[derive(Debug)]
@@ -51,20 +56,15 @@ enum Source {
     Cluster(PathBuf),
     /// The operator provides and renews them.
     Operator(TlsFiles),
+    /// They are neither stored nor renewed.
     Fixed,
 }
 
-fn read(
-    TlsFiles {
-        ca_file,
-        cert_file,
-        key_file,
-    }: &TlsFiles,
-) -> Result<Material, Fault> {
+fn read_operator_files(files: &TlsFiles) -> Result<Material, Fault> {
     Material::from_files(
-        cert_file.as_deref(),
-        key_file.as_deref(),
-        ca_file.as_deref(),
+        files.cert_file.as_deref(),
+        files.key_file.as_deref(),
+        files.ca_file.as_deref(),
     )
 }
 
@@ -72,6 +72,7 @@ fn read(
 ///
 /// # Errors
 /// `TOKEN_MISTYPED`.
+// RENAME: read_join_token
 pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
     let Some(mut token) = join_token(config.join_token.as_deref())? else {
         return Ok(None);
@@ -90,8 +91,9 @@ pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
 
 /// Whether the node has a token but no certificate yet. Such a node has never registered.
 pub fn has_to_join(config: &Config) -> bool {
-    let has_none = Certificates::stored(config).is_ok_and(|stored| stored.keys.holder().is_none());
-    has_none && matches!(token(config), Ok(Some(_)))
+    let lacks_certificate =
+        Certificates::stored(config).is_ok_and(|stored| stored.keys.holder().is_none());
+    lacks_certificate && matches!(token(config), Ok(Some(_)))
 }
 
 impl Certificates {
@@ -100,8 +102,8 @@ impl Certificates {
             node,
             keys: Keys::new(material)?,
             source,
-            renewed: Arc::default(),
-            spare: Arc::default(),
+            last_renewal: Arc::default(),
+            unused_token: Arc::default(),
         })
     }
 
@@ -115,42 +117,46 @@ impl Certificates {
         nonce: &str,
         network: Arc<dyn Network>,
     ) -> Result<Self, Fault> {
-        let own = Self::stored(config)?;
-        if matches!(own.source, Source::Operator(_)) {
-            return Ok(own);
+        let certificates = Self::stored(config)?;
+        if matches!(certificates.source, Source::Operator(_)) {
+            return Ok(certificates);
         }
 
-        let joining = |token| JoinCredentials {
+        let credentials = |token| JoinCredentials {
             token,
             nonce: nonce.to_owned(),
             network,
         };
-        let is_plain =
-            !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
-        match (own.check(config, nonce), token(config)) {
-            (Ok(()), token) => *own.spare.lock() = token.ok().flatten().map(joining),
-            (Err(fault), token) => match token? {
+        let is_unencrypted = !certificates.keys.can_serve()
+            && !config.control_plane.iter().any(|url| is_encrypted(url));
+        match certificates.check(config, nonce) {
+            // Keep the token in case the cluster rejects the certificate.
+            Ok(()) => {
+                *certificates.unused_token.lock() = token(config).ok().flatten().map(credentials)
+            }
+            Err(fault) => match token(config)? {
                 Some(token) => {
                     tracing::info!(why = fault.message, "using the join token");
-                    own.join(joining(token)).await?;
+                    certificates.join(credentials(token)).await?;
                 }
-                None if is_plain => {}
+                None if is_unencrypted => {}
                 None => return Err(fault),
             },
         }
-        Ok(own)
+        Ok(certificates)
     }
 
-    /// The certificate that the node has without asking anybody; it may be missing, or belong to a former installation.
+    /// Loads the certificate from the disk. It may be missing, or belong to a former installation.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
+    // RENAME: load
     pub fn stored(config: &Config) -> Result<Self, Fault> {
         let node = config.node.clone();
         if config.tls.cert_file.is_some() {
             return Self::new(
                 node,
-                read(&config.tls)?,
+                read_operator_files(&config.tls)?,
                 Source::Operator(config.tls.clone()),
             );
         }
@@ -162,42 +168,32 @@ impl Certificates {
         )
     }
 
-    async fn join(
-        &self,
-        JoinCredentials {
+    /// Exchanges the join token for a certificate.
+    async fn join(&self, credentials: JoinCredentials) -> Result<(), Fault> {
+        let JoinCredentials {
             token,
             nonce,
             network,
-        }: JoinCredentials,
-    ) -> Result<(), Fault> {
-        self.adopt(
-            certify(
-                network,
-                &token,
-                &Subject::Node(self.node.clone()),
-                Vec::new(),
-                nonce,
-            )
-            .await?,
-        )
+        } = credentials;
+        let subject = Subject::Node(self.node.clone());
+        let material = certify(network, &token, &subject, Vec::new(), nonce).await?;
+        self.adopt(material)
     }
 
     /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once for each start, so that a token
     /// for many nodes is not used up by one.
     pub async fn rejoin(&self) {
-        let Some(joining) = self.spare.lock().take() else {
+        let Some(credentials) = self.unused_token.lock().take() else {
             return;
         };
-        let late = |_| {
-            Err(Fault::new(
+        let outcome = match tokio::time::timeout(REJOIN_TIMEOUT, self.join(credentials)).await {
+            Ok(outcome) => outcome,
+            Err(_elapsed) => Err(Fault::new(
                 Code::UNREACHABLE,
                 "no member that the token names answers",
-            ))
+            )),
         };
-        if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining))
-            .await
-            .unwrap_or_else(late)
-        {
+        if let Err(fault) = outcome {
             tracing::error!(%fault, hint = fault.hint, "cannot join again with the token");
         }
     }
@@ -225,6 +221,7 @@ impl Certificates {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
+    // RENAME: from_material
     pub fn given(node: NodeId, material: Material) -> Result<Self, Fault> {
         Self::new(node, material, Source::Fixed)
     }
@@ -238,9 +235,9 @@ impl Certificates {
     /// # Errors
     /// `CONFIG_INVALID` if there are none.
     pub fn members(&self, config: &Config) -> Result<Vec<String>, Fault> {
-        let named = self.keys.material().members;
+        let token_members = self.keys.material().members;
         let members = if config.control_plane.is_empty() {
-            &named
+            &token_members
         } else {
             &config.control_plane
         };
@@ -258,6 +255,7 @@ impl Certificates {
     ///
     /// # Errors
     /// As [`Self::members`].
+    // RENAME: dialer_and_members
     pub fn reach(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
         let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(self.keys());
         Ok((
@@ -266,6 +264,7 @@ impl Certificates {
         ))
     }
 
+    /// Stores the material and uses it from now on.
     fn adopt(&self, material: Material) -> Result<(), Fault> {
         if let Source::Cluster(file) = &self.source {
             material.save(file)?;
@@ -278,9 +277,9 @@ impl Certificates {
         let Source::Operator(files) = &self.source else {
             return;
         };
-        let replaced = read(files).and_then(|now| self.keys.replace(now));
-        self.keys.record_renewal(&replaced);
-        if let Err(fault) = replaced {
+        let outcome = read_operator_files(files).and_then(|material| self.keys.replace(material));
+        self.keys.record_renewal(&outcome);
+        if let Err(fault) = outcome {
             tracing::warn!(%fault, "cannot use the files in [tls]; keeping the present certificate");
         }
     }
@@ -295,13 +294,18 @@ impl Certificates {
         if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
             return Ok(false);
         }
-        let renewed = self.follow(trusted, dialer, member).await;
-        self.keys.record_renewal(&renewed);
-        renewed
+        let outcome = self.renew_if_due(trusted, dialer, member).await;
+        self.keys.record_renewal(&outcome);
+        outcome
     }
 
-    async fn follow(&self, trusted: &str, dialer: &Dialer, member: &str) -> Result<bool, Fault> {
-        // First, because the member may show a certificate of the new authority already.
+    async fn renew_if_due(
+        &self,
+        trusted: &str,
+        dialer: &Dialer,
+        member: &str,
+    ) -> Result<bool, Fault> {
+        // Trust the new authorities first: the member may show a certificate of one already.
         let former = self.keys.material();
         if former.trusted != trusted {
             self.adopt(Material {
@@ -313,11 +317,11 @@ impl Certificates {
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
         let is_old = self.keys.are_old()
             && self
-                .renewed
+                .last_renewal
                 .lock()
                 .is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if changes_authority || is_old {
-            self.request(dialer, member).await?;
+            self.request_renewal(dialer, member).await?;
         }
         Ok(changes_authority)
     }
@@ -328,22 +332,22 @@ impl Certificates {
     /// Those of the request: `CERTIFICATE_EXPIRED` if it is too late, `CERTIFICATE_REVOKED`.
     pub async fn renew_expired(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
         if self.keys.expired_at().is_some() && matches!(self.source, Source::Cluster(_)) {
-            self.request(dialer, member).await?;
+            self.request_renewal(dialer, member).await?;
         }
         Ok(())
     }
 
-    async fn request(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
+    async fn request_renewal(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
         let former = self.keys.material();
         let (key, request) = new_key()?;
         let mut client = AuthServiceClient::new(dialer.connect(member, TIMEOUTS).await?);
-        let asked = client
+        let response = client
             .renew(RenewRequest {
                 request,
                 node: self.node.to_string(),
             })
             .await;
-        let answer = asked.map_err(leader::fault)?.into_inner();
+        let answer = response.map_err(leader::fault)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.
         self.adopt(Material {
             chain: answer.chain,
@@ -352,7 +356,7 @@ impl Certificates {
             always: true,
             ..former
         })?;
-        *self.renewed.lock() = Some(Instant::now());
+        *self.last_renewal.lock() = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Configuration of an agent: a TOML file.
+//! The agent's configuration file (TOML): its keys, their defaults and their validation.
+//! `deploy/agent.example.toml` is an example.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ use crate::servers::Variables;
 
 /// The default of [`KongSection::reload_interval_ms`].
 const RELOAD_INTERVAL_MS: u64 = 1000;
+/// How much of its hash replaces a host name that is no valid node id.
+const HOST_HASH_BYTES: usize = 6;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -118,7 +121,7 @@ pub struct KongSection {
     pub apply: Apply,
     /// Shortest time between two reloads. Restoring the previous configuration does not wait.
     pub reload_interval_ms: Option<u64>,
-    /// How many generations of old workers may still run when a reload adds another one. Each uses its own memory.
+    /// How many sets of old workers may still run when a reload adds another. Each uses its own memory.
     pub max_old_generations: Option<usize>,
     /// Variables for the servers of plugins in Go, by plugin. They also get the variables that nginx's `env` directive names.
     pub server_env: BTreeMap<PluginName, Variables>,
@@ -134,8 +137,10 @@ fn host_name() -> NodeId {
 
 /// The host's name if it is a valid node id, else an id made from its hash.
 fn node_id(host: &str) -> NodeId {
-    let hashed = |_| format!("host-{}", hex::encode(&Digest::of(host.as_bytes()).0[..6])).parse();
-    NodeId::parse(host).or_else(hashed).expect("a valid name")
+    NodeId::parse(host).unwrap_or_else(|_| {
+        let hash = hex::encode(&Digest::of(host.as_bytes()).0[..HOST_HASH_BYTES]);
+        format!("host-{hash}").parse().expect("a valid name")
+    })
 }
 
 fn default_forget_after() -> Duration {
@@ -150,6 +155,7 @@ fn deserialize_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, 
 ///
 /// # Errors
 /// A sentence for people.
+// RENAME: parse_duration
 pub fn duration(text: &str) -> Result<Duration, String> {
     let parsed = text
         .parse::<jiff::SignedDuration>()
@@ -175,6 +181,8 @@ pub fn default_lua_dir() -> PathBuf {
 }
 
 impl Config {
+    /// Reads the file. Replaces a `lua_dir` that is unsafe for root; see [`relocation`].
+    ///
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
@@ -187,7 +195,7 @@ impl Config {
         Ok(config)
     }
 
-    /// `origin`: the file that errors name.
+    /// Parses and validates a configuration. Errors name `origin` as its file.
     ///
     /// # Errors
     /// As [`Self::load`].
@@ -211,42 +219,44 @@ impl Config {
             ));
         }
 
-        let places = [
-            &kong.conf,
-            &kong.prefix,
-            &kong.nginx_conf,
-            &kong.luarocks,
-            &config.former_lua_dir,
-        ];
-        let credentials = [
-            &kong.admin_token_file,
-            &kong.admin_cert_file,
-            &kong.admin_key_file,
-        ];
-        let given = places.into_iter().chain(credentials).flatten();
-        for dir in [&config.state_dir, &config.lua_dir]
-            .into_iter()
-            .chain(given)
-        {
-            if !dir.is_absolute() {
-                return Err(invalid(format!(
-                    "{} is not an absolute path",
-                    dir.display()
-                )));
-            }
-        }
+        config.ensure_paths_are_absolute()?;
 
         config.signed_by = config
             .signed_by
             .iter()
             .map(|key| signature::public_key(key))
             .collect::<Result<_, _>>()?;
-        if let Some(complaint) = config.hooks.as_ref().and_then(Hooks::complaint) {
-            return Err(invalid(complaint));
+        if let Some(problem) = config.hooks.as_ref().and_then(Hooks::find_problem) {
+            return Err(invalid(problem));
         }
         Ok(config)
     }
 
+    fn ensure_paths_are_absolute(&self) -> Result<(), Fault> {
+        let kong = &self.kong;
+        let required = [&self.state_dir, &self.lua_dir];
+        let optional = [
+            &kong.conf,
+            &kong.prefix,
+            &kong.nginx_conf,
+            &kong.luarocks,
+            &self.former_lua_dir,
+            &kong.admin_token_file,
+            &kong.admin_cert_file,
+            &kong.admin_key_file,
+        ];
+        for path in required.into_iter().chain(optional.into_iter().flatten()) {
+            if !path.is_absolute() {
+                return Err(invalid(format!(
+                    "{} is not an absolute path",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The settings that the reconciler needs.
     pub fn policy(&self) -> AgentPolicy {
         AgentPolicy {
             reload_interval_ms: self.kong.reload_interval_ms.unwrap_or(RELOAD_INTERVAL_MS),
@@ -265,24 +275,24 @@ impl Config {
     /// # Errors
     /// `KONG_NOT_LOCATED`.
     pub fn kong(&self) -> Result<KongConfig, Fault> {
-        let told = self.kong.clone();
+        let section = self.kong.clone();
         Ok(KongConfig {
-            bin: told.bin.map_or_else(locate::bin, Ok)?,
-            conf: told.conf.unwrap_or_else(locate::conf),
-            prefix: told.prefix.map_or_else(locate::prefix, Ok)?,
-            nginx_conf: told.nginx_conf,
+            bin: section.bin.map_or_else(locate::bin, Ok)?,
+            conf: section.conf.unwrap_or_else(locate::conf),
+            prefix: section.prefix.map_or_else(locate::prefix, Ok)?,
+            nginx_conf: section.nginx_conf,
             state_dir: self.state_dir.clone(),
             lua_dir: self.lua_dir.clone(),
             former_lua_dir: self.former_lua_dir.clone(),
             starts_kong: self.is_supervised,
-            preflight: told.preflight,
-            apply: told.apply,
+            preflight: section.preflight,
+            apply: section.apply,
             credentials: Credentials::new(
-                told.admin_token_file,
-                told.admin_cert_file,
-                told.admin_key_file,
+                section.admin_token_file,
+                section.admin_cert_file,
+                section.admin_key_file,
             ),
-            server_env: told.server_env,
+            server_env: section.server_env,
         })
     }
 }

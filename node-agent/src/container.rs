@@ -6,6 +6,9 @@
 //!                                         └──▶ agent ◀── reads the copy
 //! ```
 //!
+//! A command that runs Kong in the foreground is a *node*. Any other command, such as
+//! `kong migrations up`, is a *job*: it gets the group's plugins, but no agent.
+//!
 //! With a fallback or `--best-effort`, the command also starts without a member. The agent joins once one answers, and then
 //! treats the missing plugins like any other change of its spec.
 //!
@@ -34,6 +37,7 @@ use kctl_net::daemon::Daemon;
 use kctl_net::tls::JOIN_TOKEN;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use rustix::process::Signal;
 
 use crate::boot_gate::{self, BootGateOptions, NextStep, Prepared};
 use crate::config::{Config, duration};
@@ -50,6 +54,7 @@ pub use kong_settings::EDITED;
 use kong_settings::KongSettings;
 use settings::{Options, Settings};
 use signals::Signals;
+use supervisor::Supervisor;
 
 const AFTER_HELP: &str = "\
 `kong docker-start`, and `kong start` in the foreground, are a node. Any other command only gets the group's plugins. \
@@ -60,7 +65,7 @@ KCTL_DIR, KCTL_FORGET_AFTER, KCTL_FALLBACK_DIR, KCTL_BEST_EFFORT and KCTL_WAIT."
 
 /// The command line of `run`.
 pub fn command(daemon: Daemon) -> clap::Command {
-    let words = Arg::new("command")
+    let command_line = Arg::new("command")
         .required(true)
         .num_args(1..)
         .trailing_var_arg(true);
@@ -86,13 +91,13 @@ pub fn command(daemon: Daemon) -> clap::Command {
              Also KCTL_BEST_EFFORT=true",
         ))
         .arg(wait.help("How long a new node waits for a member. Default: 30s; 3s with a fallback, 5s with --best-effort. Also KCTL_WAIT"))
-        .arg(words.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
+        .arg(command_line.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
 }
 
 /// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not started.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, file, _| {
-        let words: Vec<OsString> = args
+        let command_line: Vec<OsString> = args
             .get_many("command")
             .into_iter()
             .flatten()
@@ -106,17 +111,18 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
             wait: args.get_one("wait").copied(),
         };
         async move {
-            let code = run(&words, &options).await?;
+            let code = run(&command_line, &options).await?;
             // Dropping the runtime would wait for name lookups that hang.
             std::process::exit(code)
         }
     })
 }
 
-async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
+/// Prepares the container and runs the user's command. Returns its exit code.
+async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault> {
     let mut signals = Signals::listen()?;
     let variables: Variables = process::in_text(std::env::vars_os()).collect();
-    let invocation = Invocation::of(words);
+    let invocation = Invocation::of(command_line);
     let mut settings = Settings::read(options, &variables)?;
     let kong = KongSettings::read(
         invocation.conf.clone().or_else(|| settings.conf()),
@@ -127,23 +133,29 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     let wait = settings.wait;
 
     let directory = Directory::choose(&variables)?;
-    let (text, config) =
+    let (agent_toml, config) =
         settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
     let prefix = config.kong()?.prefix;
     let is_node = invocation.is_node(&kong);
-    let launch = || {
-        Ok::<_, Fault>(child(
-            words,
-            &variables,
-            kong.to_start_with(&directory.kong_conf())?,
-        ))
+    let container = Container {
+        command_line,
+        variables,
+        kong,
+        directory,
+        config,
     };
+    let Container {
+        kong,
+        directory,
+        config,
+        ..
+    } = &container;
 
     let is_running = ProcessTree::of(&prefix).is_some();
-    let _ours = match directory.lock() {
-        // A command that a person runs in the container of a node.
-        Err(_) if is_running && !is_node => match exec(launch()?)? {},
-        locked => locked?,
+    let _directory_lock = match directory.lock() {
+        // A person runs a command in the container of a node, which is prepared already.
+        Err(_) if is_running && !is_node => match exec(container.build_command()?)? {},
+        lock => lock?,
     };
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
@@ -154,70 +166,157 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         registers: is_node,
         then: NextStep::StartsKong,
     };
-    let passed = tokio::select! {
-        signal = signals.stop() => Ok(Err(signal)),
-        prepared = boot_gate::gate(&config, &gate) => announce(prepared.map_err(boot_gate::Obstacle::into_fault), &gate).map(Ok),
-    };
-    if is_node && !matches!(passed, Ok(Ok(_))) {
-        // Take back the registration that the boot gate may have made.
-        goodbye::say(&config, Ending::Stopped).await;
-    }
-    let prepared = match passed? {
-        Ok(prepared) => prepared,
-        Err(signal) => return Ok(killed_by(signal.as_raw())),
-    };
-    let explain = async || {
-        failed_start::explain(
-            &config,
-            &prepared,
-            &Stderr::read(&directory.copy_of(Stream::Error)),
-        )
-        .await;
+    let prepared = match pass_boot_gate(config, &gate, &mut signals).await? {
+        GateEnd::Passed(prepared) => prepared,
+        GateEnd::Interrupted(signal) => return Ok(signal_exit_code(signal.as_raw())),
     };
 
-    if !is_node {
+    if is_node {
+        container
+            .run_node(&prepared, &agent_toml, prefix, options, signals)
+            .await
+    } else {
+        container.run_job(&prepared, &gate, signals).await
+    }
+}
+
+enum GateEnd {
+    Passed(Prepared),
+    /// A stop signal arrived first.
+    Interrupted(Signal),
+}
+
+/// Runs the boot gate until it ends or the container is stopped.
+async fn pass_boot_gate(
+    config: &Config,
+    gate: &BootGateOptions,
+    signals: &mut Signals,
+) -> Result<GateEnd, Fault> {
+    let end = tokio::select! {
+        signal = signals.next_stop() => Ok(GateEnd::Interrupted(signal)),
+        outcome = boot_gate::gate(config, gate) => {
+            let outcome = outcome.map_err(boot_gate::Obstacle::into_fault);
+            announce(outcome, gate).map(GateEnd::Passed)
+        }
+    };
+    if gate.registers && !matches!(end, Ok(GateEnd::Passed(_))) {
+        // Take back the registration that the boot gate may have made.
+        goodbye::say(config, Ending::Stopped).await;
+    }
+    end
+}
+
+/// The user's command, and what `run` needs to start it.
+struct Container<'a> {
+    command_line: &'a [OsString],
+    variables: Variables,
+    kong: KongSettings,
+    directory: Directory,
+    config: Config,
+}
+
+impl Container<'_> {
+    /// Runs a job. Usually the job replaces this process; [`job`] tells when it has to be watched.
+    async fn run_job(
+        &self,
+        prepared: &Prepared,
+        gate: &BootGateOptions,
+        mut signals: Signals,
+    ) -> Result<i32, Fault> {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
-        let is_watched = prepared.is_makeshift(best_effort)
+        let is_watched = prepared.is_degraded(gate.best_effort)
             || tokio::select! {
-                signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
-                fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails,
+                signal = signals.next_stop() => return Ok(signal_exit_code(signal.as_raw())),
+                fails = job::fails_to_load(&self.config, &self.kong, &prepared.plugins) => fails,
             };
         if !is_watched {
-            match exec(launch()?)? {}
+            match exec(self.build_command()?)? {}
         }
-        let code = job::run(launch()?, &directory, signals).await?;
+
+        let code = job::run(self.build_command()?, &self.directory, signals).await?;
         if code != 0 {
-            explain().await;
+            self.explain_failure(prepared).await;
         }
-        return Ok(code);
+        Ok(code)
     }
 
-    let started = Directory::write(&directory.agent_config(), text.as_bytes()).and_then(|()| {
-        let agent = AgentProcess::new(&directory, &config, kong.moved(), options.log_json)?;
-        supervisor::Supervisor::start(launch()?, agent, &config, prefix, &directory)
-    });
-    match started {
-        Ok(supervisor) => {
-            let exit = supervisor.run(signals).await;
-            if exit.has_failed_to_start {
-                explain().await;
+    /// Runs Kong and its agent under the supervisor, until Kong ends.
+    async fn run_node(
+        &self,
+        prepared: &Prepared,
+        agent_toml: &str,
+        prefix: PathBuf,
+        options: &Options,
+        signals: Signals,
+    ) -> Result<i32, Fault> {
+        let supervisor = match self.start_supervisor(agent_toml, prefix, options) {
+            Ok(supervisor) => supervisor,
+            Err(fault) => {
+                goodbye::say(&self.config, Ending::Stopped).await;
+                return Err(fault);
             }
-            Ok(exit.code)
+        };
+
+        let exit = supervisor.run(signals).await;
+        if exit.has_failed_to_start {
+            self.explain_failure(prepared).await;
         }
-        Err(fault) => {
-            goodbye::say(&config, Ending::Stopped).await;
-            Err(fault)
+        Ok(exit.code)
+    }
+
+    fn start_supervisor(
+        &self,
+        agent_toml: &str,
+        prefix: PathBuf,
+        options: &Options,
+    ) -> Result<Supervisor, Fault> {
+        let Self {
+            kong,
+            directory,
+            config,
+            ..
+        } = self;
+        Directory::write(&directory.agent_config(), agent_toml.as_bytes())?;
+        let agent = AgentProcess::new(directory, config, kong.moved_variables(), options.log_json)?;
+        Supervisor::start(self.build_command()?, agent, config, prefix, directory)
+    }
+
+    /// Builds the user's command, with the settings of the edited kong.conf and without the join
+    /// token.
+    fn build_command(&self) -> Result<Command, Fault> {
+        let settings = self.kong.start_variables(&self.directory.kong_conf())?;
+        let mut command = Command::new(self.command_line.first().cloned().unwrap_or_default());
+        command
+            .args(self.command_line.iter().skip(1))
+            .env_remove(JOIN_TOKEN)
+            .env_remove(settings::JOIN_TOKEN_FILE);
+        // The hook would start a second `run` inside this one.
+        if install::is_hooked(&self.variables) {
+            command.env_remove(install::BASH_ENV);
         }
+        for (name, value) in settings {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        Ok(command)
+    }
+
+    async fn explain_failure(&self, prepared: &Prepared) {
+        let stderr = Stderr::read(&self.directory.copy_of(Stream::Error));
+        failed_start::explain(&self.config, prepared, &stderr).await;
     }
 }
 
 /// The Kong of the `run` in this container, and the copy of its standard error.
+// RENAME: find_running_kong
 pub fn running() -> Option<(KongConfig, PathBuf)> {
-    let directory = Directory::in_use(&process::in_text(std::env::vars_os()).collect())?;
-    let text = std::fs::read_to_string(directory.agent_config()).ok()?;
-    let kong = Config::parse(&text, &directory.agent_config())
+    let directory = Directory::find_in_use(&process::in_text(std::env::vars_os()).collect())?;
+    let agent_toml = std::fs::read_to_string(directory.agent_config()).ok()?;
+    let kong = Config::parse(&agent_toml, &directory.agent_config())
         .ok()?
         .kong()
         .ok()?;
@@ -227,7 +326,7 @@ pub fn running() -> Option<(KongConfig, PathBuf)> {
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
 fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<Prepared, Fault> {
     let prepared = match prepared {
-        Ok(prepared) if prepared.is_makeshift(gate.best_effort) => prepared,
+        Ok(prepared) if prepared.is_degraded(gate.best_effort) => prepared,
         Ok(prepared) => {
             tracing::info!("{}", prepared.sentence);
             return Ok(prepared);
@@ -253,36 +352,13 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
     Ok(prepared)
 }
 
-/// The user's command, with Kong's `settings` and without the join token.
-fn child(
-    words: &[OsString],
-    variables: &Variables,
-    settings: Vec<(String, Option<String>)>,
-) -> Command {
-    let mut command = Command::new(words.first().cloned().unwrap_or_default());
-    command
-        .args(words.iter().skip(1))
-        .env_remove(JOIN_TOKEN)
-        .env_remove(settings::JOIN_TOKEN_FILE);
-    if install::is_hooked(variables) {
-        command.env_remove(install::BASH_ENV);
-    }
-    for (name, value) in settings {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    command
-}
-
 /// Replaces this process with `command`.
 fn exec(mut command: Command) -> Result<Infallible, Fault> {
     let error = command.exec();
-    Err(not_started(&command, &error))
+    Err(spawn_fault(&command, &error))
 }
 
-fn not_started(command: &Command, error: &std::io::Error) -> Fault {
+fn spawn_fault(command: &Command, error: &std::io::Error) -> Fault {
     let code = match error.kind() {
         std::io::ErrorKind::NotFound => Code::KONG_NOT_FOUND,
         _ => Code::KONG_NOT_RUNNABLE,
@@ -292,6 +368,6 @@ fn not_started(command: &Command, error: &std::io::Error) -> Fault {
 }
 
 /// The exit code that a shell gives a process that a signal ended.
-fn killed_by(signal: i32) -> i32 {
+fn signal_exit_code(signal: i32) -> i32 {
     128 + signal
 }

@@ -1,4 +1,8 @@
 //! Allows only one agent for one Kong, with a lock on the directories that it changes.
+//!
+//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]). kctl before 0.4 locks the
+//! directory itself, so that lock is taken too. Any reader can take it, though, so it blocks the
+//! agent only if its holder may write to the directory.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -13,8 +17,8 @@ use crate::guarded::{Place, is_same_file};
 use crate::rights::Rights;
 
 /// How long to wait for a lock. A child of a killed agent holds it until the child has executed its program.
-const WAIT: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The name of the file that is locked. Every user who can read a directory could lock the directory itself.
 pub const LOCK_FILE: &str = ".kctl-lock";
@@ -31,8 +35,9 @@ impl DirectoryLock {
     ///
     /// # Errors
     /// `AGENT_RUNNING`.
+    // RENAME: acquire
     pub fn on(directories: &[&Path]) -> Result<Self, Fault> {
-        let deadline = Instant::now() + WAIT;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut held = Vec::new();
         for directory in directories {
             match LockFile::take(directory, || Instant::now() < deadline) {
@@ -63,19 +68,23 @@ pub struct LockFile {
 }
 
 impl LockFile {
-    /// Takes the lock, and waits for it while `is_patient`.
+    /// Takes the lock. If it is held, retries as long as `keep_waiting` returns true.
     ///
     /// # Errors
     /// `WouldBlock`, or why the directory cannot be opened.
-    pub fn take(directory: &Path, is_patient: impl Fn() -> bool) -> Result<Self, TryLockError> {
+    pub fn take(directory: &Path, keep_waiting: impl Fn() -> bool) -> Result<Self, TryLockError> {
         loop {
             match Self::try_take(directory) {
-                Err(TryLockError::WouldBlock) if is_patient() => std::thread::sleep(POLL),
+                Err(TryLockError::WouldBlock) if keep_waiting() => {
+                    std::thread::sleep(POLL_INTERVAL)
+                }
                 outcome => return outcome,
             }
         }
     }
 
+    /// Takes the lock without waiting.
+    ///
     /// # Errors
     /// As [`Self::take`].
     pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
@@ -83,7 +92,7 @@ impl LockFile {
             .map_err(TryLockError::Error)?
             .beside(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
-        if is_taken(&directory) && is_locked_by_writer(&directory) {
+        if !try_lock(&directory) && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
         let Ok(file) = open_or_create(&place, &directory) else {
@@ -93,7 +102,7 @@ impl LockFile {
             });
         };
         // The previous holder may have deleted the file since it was opened.
-        if is_taken(&file) || !is_at(&file, &place) {
+        if !try_lock(&file) || !is_at(&file, &place) {
             return Err(TryLockError::WouldBlock);
         }
         Ok(Self {
@@ -114,35 +123,37 @@ impl LockFile {
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        if let Some((place, _)) = self
-            .file
-            .as_ref()
-            .filter(|(place, file)| is_at(file, place))
+        if let Some((place, file)) = &self.file
+            && is_at(file, place)
         {
-            let _a_leftover_is_reused = place.remove();
+            // If this fails, the next holder reuses the file.
+            let _best_effort = place.remove();
         }
     }
 }
 
-/// Takes the lock on `file`, unless another process has it.
-fn is_taken(file: &File) -> bool {
-    matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+/// Tries to lock `file`. Returns false only if the lock is held elsewhere.
+fn try_lock(file: &File) -> bool {
+    !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }
 
+/// Whether the open `file` is still the one at `place`.
 fn is_at(file: &File, place: &Place) -> bool {
     file.metadata().is_ok_and(|file| {
         place
             .metadata()
-            .is_ok_and(|there| is_same_file(&file, &there))
+            .is_ok_and(|current| is_same_file(&file, &current))
     })
 }
 
 fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
     place.check_writable()?;
+    // The holder may delete the file between the two calls, so repeat until one succeeds.
     loop {
         match place.create() {
             Ok(file) => {
-                let _only_root_may = fchown(&file, Some(directory.metadata()?.uid()), None);
+                // Let the directory's owner open the file too. Only root may change the owner.
+                let _best_effort = fchown(&file, Some(directory.metadata()?.uid()), None);
                 return Ok(file);
             }
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -169,16 +180,16 @@ fn is_locked_by_writer(directory: &File) -> bool {
         .any(|holder| holder.may_change(&directory))
 }
 
-/// Takes the lock on `file`, unless another process keeps it for [`WAIT`].
-pub(crate) fn stays_locked(file: &File) -> bool {
-    let deadline = Instant::now() + WAIT;
-    while is_taken(file) {
+/// Locks `file`. Returns false if another process keeps the lock for [`LOCK_TIMEOUT`].
+pub(crate) fn lock_with_timeout(file: &File) -> bool {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while !try_lock(file) {
         if Instant::now() >= deadline {
-            return true;
+            return false;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    false
+    true
 }
 
 #[cfg(test)]
@@ -206,7 +217,7 @@ mod tests {
         let first = DirectoryLock::on(&[dir.path()]).unwrap();
         std::thread::scope(|threads| {
             threads.spawn(|| {
-                std::thread::sleep(POLL * 3);
+                std::thread::sleep(POLL_INTERVAL * 3);
                 drop(first);
             });
             let _second = DirectoryLock::on(&[dir.path()]).unwrap();

@@ -43,6 +43,7 @@ pub const STEPS: &[(&str, &[&str])] = &[
 ];
 
 /// Steps that happen only after a failure, or with a Kong that is restarted.
+// RENAME: RARE_STEPS
 pub const SELDOM: &[&str] = &[
     "ledger.failed",
     "ledger.waits",
@@ -68,7 +69,10 @@ const RENAME: &[&str] = &["before", "renamed", "done"];
 const COMMAND: &[&str] = &["before", "done"];
 
 /// How many threads sync files at the same time.
-const SYNCS: usize = 8;
+const SYNC_THREADS: usize = 8;
+
+/// The exit code after a failed sync: `EX_SOFTWARE` of `sysexits.h`.
+pub(crate) const EXIT_DISK_STATE_UNKNOWN: i32 = 70;
 
 /// Bytes that must stay free on the disk besides the ones to write.
 pub const HEADROOM: u64 = 4 << 20;
@@ -78,10 +82,12 @@ pub const HEADROOM: u64 = 4 << 20;
 pub fn sync(file: &File) {
     if let Err(error) = file.sync_all() {
         tracing::error!(%error, "{}: exiting, because the content of the disk is unknown", Code::SYNC_FAILED);
-        std::process::exit(70);
+        std::process::exit(EXIT_DISK_STATE_UNKNOWN);
     }
 }
 
+/// Makes the names in a directory durable.
+///
 /// # Errors
 /// When the directory cannot be opened.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
@@ -139,7 +145,7 @@ pub fn write_like(
     bytes: &[u8],
     model: &fs::Metadata,
 ) -> io::Result<()> {
-    let file = written(step, path, bytes, 0o600)?;
+    let file = write_unsynced(step, path, bytes, 0o600)?;
     copy_access(model, &file)?;
     sync(&file);
     faults::synced(path);
@@ -153,7 +159,7 @@ pub(crate) fn copy_access(model: &fs::Metadata, file: &File) -> io::Result<()> {
 }
 
 /// Writes a new file without syncing it.
-fn written(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
+fn write_unsynced(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
     pass(step, "before")?;
     let mut file = File::options()
         .write(true)
@@ -174,10 +180,10 @@ fn written(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Resu
 /// # Errors
 /// As [`write_new`].
 pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) -> io::Result<()> {
-    let open = files
+    let handles = files
         .iter()
-        .map(|(path, bytes)| written(step, path, bytes, mode));
-    sync_together(&open.collect::<io::Result<Vec<_>>>()?);
+        .map(|(path, bytes)| write_unsynced(step, path, bytes, mode));
+    sync_together(&handles.collect::<io::Result<Vec<_>>>()?);
     files.iter().try_for_each(|(path, _)| {
         faults::synced(path);
         pass(step, "synced")
@@ -189,11 +195,11 @@ pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) 
 /// # Errors
 /// When one of them cannot be opened.
 pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
-    let open = directories
+    let handles = directories
         .iter()
         .map(File::open)
         .collect::<io::Result<Vec<_>>>()?;
-    sync_together(&open);
+    sync_together(&handles);
     directories
         .iter()
         .for_each(|directory| faults::synced_directory(directory));
@@ -205,9 +211,9 @@ fn sync_together(files: &[File]) {
     if let [file] = files {
         return sync(file);
     }
-    let share = files.len().div_ceil(SYNCS).max(1);
+    let files_per_thread = files.len().div_ceil(SYNC_THREADS).max(1);
     std::thread::scope(|threads| {
-        for part in files.chunks(share) {
+        for part in files.chunks(files_per_thread) {
             threads.spawn(|| part.iter().for_each(sync));
         }
     });
@@ -234,14 +240,18 @@ pub fn rename(step: &'static str, from: &Path, to: &Path) -> io::Result<()> {
     renamed(from, to)?;
     pass(step, "renamed")?;
     let root = Path::new("/");
-    let there = to.parent().unwrap_or(root);
-    let here = from.parent().unwrap_or(root);
-    let both = [there, here].map(Path::to_owned);
-    sync_directories(if here == there { &both[..1] } else { &both })?;
+    let target_dir = to.parent().unwrap_or(root);
+    let source_dir = from.parent().unwrap_or(root);
+    let mut directories = vec![target_dir.to_owned()];
+    if source_dir != target_dir {
+        directories.push(source_dir.to_owned());
+    }
+    sync_directories(&directories)?;
     pass(step, "done")
 }
 
 /// Renames without a sync.
+// RENAME: rename_unsynced
 pub(crate) fn renamed(from: &Path, to: &Path) -> io::Result<()> {
     let former = faults::former(to);
     fs::rename(from, to)?;
@@ -272,7 +282,7 @@ pub fn replace(step: &'static str, path: &Path, bytes: &[u8]) -> io::Result<()> 
 pub fn replace_all(files: &[Replacement<'_>]) -> io::Result<()> {
     let temporaries: Vec<PathBuf> = files.iter().map(|f| f.path.with_extension("new")).collect();
     let mut directories: Vec<PathBuf> = Vec::new();
-    let mut open = Vec::with_capacity(files.len());
+    let mut handles = Vec::with_capacity(files.len());
     for (file, temporary) in files.iter().zip(&temporaries) {
         let directory = file.path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(directory)?;
@@ -281,13 +291,16 @@ pub fn replace_all(files: &[Replacement<'_>]) -> io::Result<()> {
         }
         // Delete a leftover of an earlier run, whose mode may be wrong.
         let _ = fs::remove_file(temporary);
-        open.push(written(file.step, temporary, file.bytes, 0o600)?);
+        handles.push(write_unsynced(file.step, temporary, file.bytes, 0o600)?);
     }
-    sync_together(&open);
+
+    // Sync before renaming, so that a power cut cannot leave a partial file under the final name.
+    sync_together(&handles);
     for (file, temporary) in files.iter().zip(&temporaries) {
         faults::synced(temporary);
         pass(file.step, "synced")?;
     }
+
     for (file, temporary) in files.iter().zip(&temporaries) {
         renamed(temporary, file.path)?;
         pass(file.step, "renamed")?;
@@ -296,12 +309,16 @@ pub fn replace_all(files: &[Replacement<'_>]) -> io::Result<()> {
     files.iter().try_for_each(|file| pass(file.step, "done"))
 }
 
+/// Checks that each directory has room for `bytes` plus [`HEADROOM`].
+///
 /// # Errors
 /// `DISK_FULL` when one of the directories has no room for `bytes` and some more.
 pub fn ensure_room(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
     ensure_free(directories, HEADROOM.saturating_add(bytes))
 }
 
+/// Like [`ensure_room`], without the headroom.
+///
 /// # Errors
 /// `DISK_FULL` when one of the directories has no room for `bytes`.
 pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {

@@ -1,4 +1,7 @@
-//! The command line of the daemon; connects the parts of the agent.
+//! The entry point of `kctl node-agent`: dispatches its subcommands, and starts the daemon.
+//!
+//! The daemon has four tasks, which [`run`] connects with channels: the session with the leader, the
+//! agent's main loop, and two workers for Kong's plugin entities.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -28,63 +31,87 @@ use crate::session::{Downloads, Identity, Session};
 use crate::{DAEMON, boot_gate, container};
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
-const SPECS: usize = 16;
+const SPEC_QUEUE_CAPACITY: usize = 16;
 
-/// A command beside the daemon: its name, its command line, and the function that runs it.
-type Verb = (
-    &'static str,
-    fn(Daemon) -> Command,
-    fn(Daemon, Vec<OsString>) -> ExitCode,
-);
+/// A command that runs instead of the daemon.
+struct Subcommand {
+    name: &'static str,
+    command_line: fn(Daemon) -> Command,
+    main: fn(Daemon, Vec<OsString>) -> ExitCode,
+}
 
-const VERBS: [Verb; 3] = [
-    ("sync", boot_gate::command, boot_gate::main),
-    ("run", container::command, container::main),
-    (
-        "copy-to",
-        container::install::command,
-        container::install::main,
-    ),
+const SUBCOMMANDS: [Subcommand; 3] = [
+    Subcommand {
+        name: "sync",
+        command_line: boot_gate::command,
+        main: boot_gate::main,
+    },
+    Subcommand {
+        name: "run",
+        command_line: container::command,
+        main: container::main,
+    },
+    Subcommand {
+        name: "copy-to",
+        command_line: container::install::command,
+        main: container::install::main,
+    },
 ];
 
 /// The daemon's command line, with the other commands for its help.
 pub fn command() -> Command {
-    let verbs = VERBS.map(|(verb, command, _)| command(DAEMON).name(verb));
+    let subcommands =
+        SUBCOMMANDS.map(|subcommand| (subcommand.command_line)(DAEMON).name(subcommand.name));
     DAEMON
         .command()
-        .subcommands(verbs)
+        .subcommands(subcommands)
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
 }
 
 /// Runs the daemon; exit codes as [`Daemon::main`].
 pub fn main(mut args: Vec<OsString>) -> ExitCode {
-    if let Some((_, _, main)) = VERBS
-        .iter()
-        .find(|(verb, ..)| args.get(1).is_some_and(|word| word == verb))
-    {
-        args.remove(1);
-        return main(DAEMON, args);
-    }
-    DAEMON.main_of(command(), args, |_, config, shutdown| async move {
-        let config = Config::load(&config)?;
-        let kong = config.kong()?;
-        tracing::info!(bin = %kong.bin.display(), conf = %kong.conf.display(), prefix = %kong.prefix.display(), "the Kong of this node");
-        // A Kong that was never started has no prefix, so there is nothing to lock.
-        let _ours = DirectoryLock::on(&[&kong.prefix])?;
-        let gateway = Arc::new(kong::Kong::new(kong));
-        let watched = gateway.clone();
-        let stop = shutdown.clone();
-        let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
-        let ports = Ports { gateway: gateway.clone(), network: Arc::new(Tcp), rejection: Default::default() };
-        run(config.clone(), ports, shutdown).await?;
-        drop(watching.await);
-
-        if config.ephemeral && goodbye::is_due(&*gateway).await {
-            goodbye::say(&config, Ending::Stopped).await;
+    for subcommand in SUBCOMMANDS {
+        if args.get(1).is_some_and(|word| word == subcommand.name) {
+            args.remove(1);
+            return (subcommand.main)(DAEMON, args);
         }
-        Ok(())
+    }
+    DAEMON.main_of(command(), args, |_, config_file, shutdown| async move {
+        run_daemon(Config::load(&config_file)?, shutdown).await
     })
+}
+
+/// Runs an agent with the real Kong and network.
+async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), Fault> {
+    let kong = config.kong()?;
+    tracing::info!(
+        bin = %kong.bin.display(),
+        conf = %kong.conf.display(),
+        prefix = %kong.prefix.display(),
+        "the Kong of this node"
+    );
+    // A Kong that was never started has no prefix, so there is nothing to lock.
+    let _prefix_lock = DirectoryLock::on(&[&kong.prefix])?;
+    let gateway = Arc::new(kong::Kong::new(kong));
+
+    let upgrade_watcher = tokio::spawn({
+        let gateway = gateway.clone();
+        let shutdown = shutdown.clone();
+        async move { shutdown.run_until_cancelled(gateway.watch_upgrades()).await }
+    });
+    let ports = Ports {
+        gateway: gateway.clone(),
+        network: Arc::new(Tcp),
+        rejection: Default::default(),
+    };
+    run(config.clone(), ports, shutdown).await?;
+    drop(upgrade_watcher.await);
+
+    if config.ephemeral && goodbye::is_due(&*gateway).await {
+        goodbye::say(&config, Ending::Stopped).await;
+    }
+    Ok(())
 }
 
 /// The agent's connections to Kong and the network. Simulations pass their own.
@@ -116,84 +143,83 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let control_plane = certificates.members(&config)?;
     let ledger = ledger.start(&config.node);
     let packages = Packages::of(&config)?;
-    let _ours = DirectoryLock::on(&[&config.lua_dir])?;
+    let _lua_dir_lock = DirectoryLock::on(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
+
     // Observe Kong before the first message to the control plane, so that its first status is correct.
     let KongObservation {
         facts: kong,
         shipped,
         ..
     } = gateway.observe().await;
-    let first = NodeStatus {
+    let first_status = NodeStatus {
         kong,
         shipped,
         configures: true,
         ..NodeStatus::default()
     };
-    let (specs, incoming) = mpsc::channel(SPECS);
-    let (status, reported) = watch::channel(first);
-    let (lease, leased) = watch::channel(None);
-    let (accepted, current_spec) = watch::channel(ledger.record().spec.clone());
-    let (report, entities) = watch::channel(None);
-    let (compared, comparisons) = watch::channel(None);
-    let (current, source) = watch::channel(CurrentMember::configured(&control_plane[0]));
 
-    let leader = LeaderClient {
+    let first_member = CurrentMember::configured(&control_plane[0]);
+    let (specs_tx, specs_rx) = mpsc::channel(SPEC_QUEUE_CAPACITY);
+    let (status_tx, status_rx) = watch::channel(first_status);
+    let (lease_tx, lease_rx) = watch::channel(None);
+    let (accepted_spec_tx, accepted_spec_rx) = watch::channel(ledger.record().spec.clone());
+    let (entity_report_tx, entity_report_rx) = watch::channel(None);
+    let (config_report_tx, config_report_rx) = watch::channel(None);
+    let (member_tx, member_rx) = watch::channel(first_member);
+
+    let leader = Arc::new(LeaderClient {
         node: config.node.clone(),
-        current: source.clone(),
+        current: member_rx.clone(),
         dialer: dialer.clone(),
-    };
-    let leader = Arc::new(leader);
+    });
     let session = Session {
         identity,
         members: Members::open(control_plane, &config.state_dir, dialer.clone()),
         certificates,
         dialer: dialer.clone(),
-        specs,
-        accepted: current_spec.clone(),
-        status: reported,
-        lease,
-        current,
+        specs: specs_tx,
+        accepted: accepted_spec_rx.clone(),
+        status: status_rx,
+        lease: lease_tx,
+        current: member_tx,
         rejection,
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),
     };
     let session = tokio::spawn(session.run(shutdown.clone()));
-    let spec = current_spec.clone();
-    let lease = leased.clone();
-    let comparing = configs::run(
+
+    let config_worker = tokio::spawn(configs::run(
         gateway.clone(),
         leader.clone(),
-        spec,
-        lease,
-        compared,
+        accepted_spec_rx.clone(),
+        lease_rx.clone(),
+        config_report_tx,
         shutdown.clone(),
-    );
-    let comparing = tokio::spawn(comparing);
-    let worker = applier::run(
+    ));
+    let entity_worker = tokio::spawn(applier::run(
         gateway.clone(),
         leader,
-        current_spec,
-        leased,
-        report,
+        accepted_spec_rx,
+        lease_rx,
+        entity_report_tx,
         shutdown.clone(),
-    );
-    let worker = tokio::spawn(worker);
-    let artifacts = Arc::new(Downloads {
-        current: source,
-        dialer,
-    });
+    ));
+
     let agent = Agent {
         gateway,
-        artifacts,
+        artifacts: Arc::new(Downloads {
+            current: member_rx,
+            dialer,
+        }),
         packages,
         ledger,
-        specs: incoming,
-        status,
-        entities,
-        comparisons,
-        accepted,
+        specs: specs_rx,
+        status: status_tx,
+        entities: entity_report_rx,
+        comparisons: config_report_rx,
+        accepted: accepted_spec_tx,
         policy: config.policy(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
@@ -204,9 +230,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         () = shutdown.cancelled() => {}
         () = agent.run(shutdown.clone()) => {}
     }
+
     shutdown.cancel();
     drop(session.await);
-    drop(worker.await);
-    drop(comparing.await);
+    drop(entity_worker.await);
+    drop(config_worker.await);
     Ok(())
 }

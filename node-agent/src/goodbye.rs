@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent as pb;
@@ -17,40 +18,38 @@ use crate::leader::connect;
 use crate::ledger::Ledger;
 
 /// A container has only seconds to end.
-const LIMIT: Duration = Duration::from_secs(3);
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a Kong that was asked to end together with its agent.
-const TOGETHER: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(200);
+const KONG_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How the node's Kong ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It was asked to.
+    /// Kong was asked to stop.
     Stopped,
     Crashed,
 }
 
 /// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that still serves.
 pub async fn is_due(gateway: &dyn Runtime) -> bool {
-    let is_down = async {
+    let kong_exit = async {
         while gateway.observe().await.facts.state != KongState::Down {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
-    is_shutting_down().await || tokio::time::timeout(TOGETHER, is_down).await.is_ok()
+    is_shutting_down().await
+        || tokio::time::timeout(KONG_EXIT_TIMEOUT, kong_exit)
+            .await
+            .is_ok()
 }
 
 /// At a shutdown, systemd stops the agent before Kong.
 async fn is_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
-    let asked = tokio::time::timeout(
-        TOGETHER,
-        systemctl
-            .arg("is-system-running")
-            .kill_on_drop(true)
-            .output(),
-    );
-    matches!(asked.await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
+    systemctl.arg("is-system-running").kill_on_drop(true);
+    let outcome = tokio::time::timeout(KONG_EXIT_TIMEOUT, systemctl.output()).await;
+    matches!(outcome, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
 }
 
 /// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its tasks on at once.
@@ -59,11 +58,12 @@ pub async fn say(config: &Config, ending: Ending) {
         return;
     }
 
-    let late = |_| Err(Fault::new(Code::UNREACHABLE, "no leader answered in time"));
-    match tokio::time::timeout(LIMIT, tell(config, ending))
+    let outcome = tokio::time::timeout(GOODBYE_TIMEOUT, send_to_leader(config, ending))
         .await
-        .unwrap_or_else(late)
-    {
+        .unwrap_or_else(|_elapsed| {
+            Err(Fault::new(Code::UNREACHABLE, "no leader answered in time"))
+        });
+    match outcome {
         Ok(()) => tracing::info!("this node has left the cluster"),
         Err(fault) => {
             tracing::warn!(%fault, "cannot say goodbye; the cluster will forget this node by itself")
@@ -71,7 +71,8 @@ pub async fn say(config: &Config, ending: Ending) {
     }
 }
 
-async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
+/// Sends the goodbye, and retries while the cluster has no leader.
+async fn send_to_leader(config: &Config, ending: Ending) -> Result<(), Fault> {
     let record = Ledger::peek(&config.state_dir)?;
     let (dialer, members) = Certificates::stored(config)?.reach(config)?;
     let request = pb::GoodbyeRequest {
@@ -81,30 +82,33 @@ async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
         crashed: ending == Ending::Crashed,
     };
 
-    // All members at once, because one that is down would take all the time.
-    let dialer = &dialer;
-    let request = &request;
-    let ask = |url: String| {
-        Box::pin(async move {
-            let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;
-            match answer.map_err(leader::fault) {
-                Ok(_)
-                | Err(Fault {
-                    code: Code::SUPERSEDED,
-                    ..
-                }) => Ok(()),
-                Err(fault) => Err(fault),
-            }
-        })
-    };
     loop {
-        match select_ok(members.all().into_iter().map(ask)).await {
+        // Ask all members at once, because one that is down would take all the time.
+        let calls = members
+            .all()
+            .into_iter()
+            .map(|url| Box::pin(send_to_member(&dialer, url, &request)));
+        match select_ok(calls).await {
             Ok(_) => return Ok(()),
             Err(Fault {
                 code: Code::NO_QUORUM | Code::NOT_LEADER,
                 ..
-            }) => tokio::time::sleep(PAUSE).await,
+            }) => tokio::time::sleep(RETRY_PAUSE).await,
             Err(fault) => return Err(fault),
         }
+    }
+}
+
+async fn send_to_member(
+    dialer: &Dialer,
+    url: String,
+    request: &pb::GoodbyeRequest,
+) -> Result<(), Fault> {
+    let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;
+    match answer.map_err(leader::fault) {
+        Ok(_) => Ok(()),
+        // Another start has replaced this one, so there is nothing to remove.
+        Err(fault) if fault.code == Code::SUPERSEDED => Ok(()),
+        Err(fault) => Err(fault),
     }
 }

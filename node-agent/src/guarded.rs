@@ -1,5 +1,8 @@
-//! Touches files that another user can replace (I26). Kong's package gives its configuration, its prefix and its Lua tree to
-//! Kong's user, while kctl runs as root.
+//! File access for root, in directories where another user can replace files.
+//!
+//! Kong's package gives its configuration, its prefix and its Lua tree to Kong's user, while kctl
+//! runs as root. With a symbolic link, that user could make root read or overwrite any file. So root
+//! touches such files only through this module, or with that user's rights (I26).
 //!
 //! | The path | How to touch it |
 //! |---|---|
@@ -39,12 +42,16 @@ pub fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
+/// Like [`std::fs::read`], with the checks of [`open`].
+///
 /// # Errors
 /// As [`open`].
 pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_all(&open(path.as_ref())?)
 }
 
+/// Like [`std::fs::read_to_string`], with the checks of [`open`].
+///
 /// # Errors
 /// As [`open`].
 pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
@@ -77,7 +84,7 @@ pub fn find_other_owner(path: &Path) -> Option<Rights> {
 }
 
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
-    (one.dev(), one.ino()) == (other.dev(), other.ino())
+    one.dev() == other.dev() && one.ino() == other.ino()
 }
 
 pub(crate) fn read_all(mut file: &File) -> io::Result<Vec<u8>> {
@@ -86,15 +93,17 @@ pub(crate) fn read_all(mut file: &File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Opens `path` for reading if it is a regular file.
 pub(crate) fn open_regular(path: &Path, flags: OFlags) -> io::Result<File> {
+    // `O_PATH` gives a handle to check without opening the file, so a pipe cannot block here.
     let handle = File::from(rustix::fs::open(
         path,
         flags | OFlags::PATH | OFlags::CLOEXEC,
         Mode::empty(),
     )?);
     match handle.metadata()? {
-        found if found.is_file() => File::open(path_of(&handle)),
-        found if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        metadata if metadata.is_file() => File::open(path_of(&handle)),
+        metadata if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             "not a regular file",

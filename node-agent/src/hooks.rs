@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 const DEFAULT_TIMEOUT_S: u64 = 60;
 /// Longest part of a command's last line that is reported, in characters.
-const TOLD: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
 
 /// Programs with their arguments; they run without a shell.
 #[derive(Clone, Debug, Deserialize)]
@@ -41,7 +41,7 @@ word_enum! {
 
 impl Hooks {
     /// Why the hooks are invalid; `None` if they are valid.
-    pub fn complaint(&self) -> Option<String> {
+    pub fn find_problem(&self) -> Option<String> {
         [("drain", &self.drain), ("undrain", &self.undrain)]
             .into_iter()
             .find_map(|(name, argv)| match argv.first() {
@@ -62,9 +62,9 @@ impl Hooks {
             Hook::Drain => (&self.drain, Code::DRAIN_FAILED),
             Hook::Undrain => (&self.undrain, Code::UNDRAIN_FAILED),
         };
-        let failed = |why: String| Failure::new(code.clone(), why);
+        let failure = |why: String| Failure::new(code.clone(), why);
         let Some((program, args)) = argv.split_first() else {
-            return Err(failed(format!("hooks.{hook} is empty")));
+            return Err(failure(format!("hooks.{hook} is empty")));
         };
 
         let mut command = Command::new(program);
@@ -83,32 +83,32 @@ impl Hooks {
 
         let child = command
             .spawn()
-            .map_err(|e| failed(format!("cannot run {program}: {e}")))?;
+            .map_err(|e| failure(format!("cannot run {program}: {e}")))?;
         let group = child
             .id()
             .and_then(|id| i32::try_from(id).ok())
             .and_then(rustix::process::Pid::from_raw);
-        let ended =
+        let outcome =
             tokio::time::timeout(Duration::from_secs(self.timeout), child.wait_with_output()).await;
 
-        match ended {
+        match outcome {
             Ok(Ok(output)) if output.status.success() => Ok(()),
             Ok(Ok(output)) => {
-                let said = [output.stdout, output.stderr].concat();
-                Err(failed(format!(
+                let text = [output.stdout, output.stderr].concat();
+                Err(failure(format!(
                     "{program} failed with {}{}",
                     output.status,
-                    last_words(&said)
+                    quote_last_line(&text)
                 )))
             }
-            Ok(Err(e)) => Err(failed(format!("{program}: {e}"))),
+            Ok(Err(e)) => Err(failure(format!("{program}: {e}"))),
             Err(_) => {
                 if let Some(group) = group {
                     // Kill its child processes too. It does not matter if the group has ended already.
-                    let _gone =
+                    let _best_effort =
                         rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
                 }
-                Err(failed(format!(
+                Err(failure(format!(
                     "{program} was still running after {} s and was killed",
                     self.timeout
                 )))
@@ -117,10 +117,17 @@ impl Hooks {
     }
 }
 
-fn last_words(said: &[u8]) -> String {
-    let said = String::from_utf8_lossy(said);
-    match said.lines().rev().find(|line| !line.trim().is_empty()) {
-        Some(line) => format!(": {}", line.trim().chars().take(TOLD).collect::<String>()),
+/// Formats the last line that is not empty as the end of a message.
+fn quote_last_line(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
+    match text.lines().rev().find(|line| !line.trim().is_empty()) {
+        Some(line) => format!(
+            ": {}",
+            line.trim()
+                .chars()
+                .take(MAX_QUOTED_CHARS)
+                .collect::<String>()
+        ),
         None => String::new(),
     }
 }
@@ -141,10 +148,10 @@ mod tests {
     #[tokio::test]
     async fn commands_get_the_node_and_report_why_they_failed() {
         let node = NodeId::parse("n1").unwrap();
-        let said = hooks("echo \"$KCTL_HOOK of $KCTL_NODE\"; exit 3")
+        let outcome = hooks("echo \"$KCTL_HOOK of $KCTL_NODE\"; exit 3")
             .run(Hook::Drain, Some(&node))
             .await;
-        let failure = said.unwrap_err();
+        let failure = outcome.unwrap_err();
         assert_eq!(failure.code, Code::DRAIN_FAILED);
         assert!(failure.message.ends_with(": drain of n1"), "{failure}");
         assert!(hooks("true").run(Hook::Undrain, Some(&node)).await.is_ok());

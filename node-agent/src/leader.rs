@@ -18,6 +18,7 @@ pub(crate) const TIMEOUTS: Timeouts = Timeouts {
 /// The member of the present session, or the first one to try.
 #[derive(Clone, Debug, Default)]
 pub struct CurrentMember {
+    /// The URL of the member's gRPC service.
     pub grpc: String,
     /// The connection of the session, while there is one.
     pub channel: Option<Channel>,

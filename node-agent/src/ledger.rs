@@ -1,4 +1,9 @@
-//! The agent's durable state: its spec and fences, the last proof, and past attempts.
+//! The ledger: the agent's state file. It has the current spec, the last list of plugins that Kong
+//! was proven to run, and past attempts.
+//!
+//! The stored spec is also a *fence*: the agent never goes back to an older one, not even after a
+//! restart (I8). A spec's *generation* grows with every change. Its *epoch* distinguishes a restored
+//! cluster from the original.
 //!
 //! One file, replaced atomically: temporary file, fsync, rename, fsync of the directory. A failed sync ends the
 //! process, because the content of the disk is unknown after it.
@@ -30,21 +35,27 @@ use crate::reconcile::DrainState;
 use crate::takeovers::Takeovers;
 
 /// How many numbers for link directories are reserved with one write.
-const GENERATIONS: u64 = 12;
+const LINK_DIR_NUMBERS_PER_WRITE: u64 = 12;
 
+/// The content of the ledger. The field names are the disk format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LedgerState {
     pub node: Option<NodeId>,
-    /// Drawn once. A copy of the directory on another machine has the same nonce, which reveals it.
+    /// The random id of this installation. It reveals a copy of the directory on another machine.
     pub nonce: String,
-    /// Raised at every start.
+    /// The number of starts of the agent.
     pub boot: u64,
     pub spec: Option<NodeSpec>,
+    /// The last list of plugins that Kong was proven to run. A rollback returns to it.
     pub proven: WantedPlugins,
+    /// The names that this agent has added to Kong's `plugins`. It leaves all others alone.
     pub managed: BTreeSet<PluginName>,
     pub attempts: Attempts,
     /// Link directories up to this number may exist or have existed. The numbers are never reused.
+    #[serde(rename = "generation")]
+    // RENAME: reserved_link_dirs
     pub generation: u64,
+    /// A reload has failed, and `proven` is not restored yet.
     #[serde(rename = "put_back_due")]
     pub rollback_due: bool,
     /// When the agent last changed what Kong loads.
@@ -53,10 +64,12 @@ pub struct LedgerState {
     /// Plugins whose files were restored after others changed them, without a reload of Kong since.
     #[serde(default)]
     pub tainted: BTreeSet<PluginName>,
-    /// What a cluster of another epoch had enabled when this node moved to it; `None` if it had nothing enabled. That
-    /// was decided without this node, so the agent does not apply it until the cluster wants something else.
+    /// Plugins that the agent leaves unchanged after the node has moved to a cluster of another epoch.
+    /// The value is the release that this cluster had enabled then, if any. The cluster decided that
+    /// without this node, so the agent waits until it wants something else.
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
+    /// Whether the node is in its load balancer.
     #[serde(default)]
     pub traffic: DrainState,
     #[serde(default)]
@@ -97,28 +110,24 @@ impl LedgerState {
     /// cluster stays loaded during its adoption or install.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
-        let is_unknown = |plugin: &&PluginName| {
-            self.spec
-                .iter()
-                .all(|spec| !spec.plugins.contains_key(*plugin))
-        };
-        self.held = self
-            .proven
-            .listed
-            .keys()
-            .filter(is_unknown)
-            .map(|plugin| (plugin.clone(), None))
-            .collect();
+        self.held.clear();
+        for plugin in self.proven.listed.keys() {
+            let is_in_spec = self
+                .spec
+                .as_ref()
+                .is_some_and(|spec| spec.plugins.contains_key(plugin));
+            if !is_in_spec {
+                self.held.insert(plugin.clone(), None);
+            }
+        }
     }
 
+    /// Takes the fields that describe the node's plugins, and none that belong to a cluster.
     fn inherit(&mut self, former: Self) {
-        Self {
-            proven: self.proven,
-            managed: self.managed,
-            generation: self.generation,
-            tainted: self.tainted,
-            ..
-        } = former;
+        self.proven = former.proven;
+        self.managed = former.managed;
+        self.generation = former.generation;
+        self.tainted = former.tainted;
     }
 
     /// Whether the agent should switch to `spec`; false if it follows the same one already.
@@ -127,47 +136,48 @@ impl LedgerState {
     /// `STALE_SPEC` for an older spec, `SPEC_CONFLICT` for the same generation with other content, `EPOCH_CHANGED` for
     /// a cluster that this node is not approved to move to.
     pub fn admits(&self, spec: &NodeSpec) -> Result<bool, Fault> {
-        let Some(present) = &self.spec else {
+        let Some(current) = &self.spec else {
             return Ok(true);
         };
-        if spec.epoch != present.epoch {
-            if spec.supersedes == Some(present.epoch) {
+        if spec.epoch != current.epoch {
+            if spec.supersedes == Some(current.epoch) {
                 return Ok(true);
             }
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
                     "the control plane has epoch {}, but this node follows epoch {}",
-                    spec.epoch, present.epoch
+                    spec.epoch, current.epoch
                 ),
             )
             .hint(format!("kctl node approve {}", spec.node)));
         }
+
         let new = (spec.epoch, spec.generation);
-        let old = (present.epoch, present.generation);
+        let old = (current.epoch, current.generation);
+        // Zero, unless a test has planted this bug.
         let slack = u64::from(Mutant::FenceOffByOne.is_planted());
-        if (new.0, new.1 + slack) < old {
+        if spec.generation + slack < current.generation {
             return Err(Fault::new(
                 Code::STALE_SPEC,
                 format!("generation {new:?} is older than {old:?}"),
             ));
         }
-        // Before its upgrade, this agent may have got the same spec without the newer parts.
-        let completes = || spec.clone().at_level(Level::ONE).hash() == present.hash();
-        if new == old && spec.hash() != present.hash() && !completes() {
+        if new == old && !has_same_content(spec, current) {
             return Err(Fault::new(
                 Code::SPEC_CONFLICT,
                 format!("generation {new:?} was received before with other content"),
             ));
         }
-        Ok(*present != *spec)
+        Ok(*current != *spec)
     }
 
+    /// Makes `spec` the current one. The caller has checked it with [`Self::admits`].
     pub fn follow(&mut self, spec: NodeSpec) {
         if self
             .spec
             .as_ref()
-            .is_some_and(|present| present.epoch != spec.epoch)
+            .is_some_and(|current| current.epoch != spec.epoch)
         {
             // Log positions of the two clusters are not comparable.
             self.attempts = Attempts::default();
@@ -180,11 +190,16 @@ impl LedgerState {
             self.held.extend(
                 spec.plugins
                     .iter()
-                    .map(|(plugin, p)| (plugin.clone(), p.enabled.clone())),
+                    .map(|(plugin, plugin_spec)| (plugin.clone(), plugin_spec.enabled.clone())),
             );
         }
-        self.held
-            .retain(|plugin, held| spec.plugins.get(plugin).is_none_or(|p| p.enabled == *held));
+
+        // A plugin is no longer held once the cluster wants something else for it.
+        self.held.retain(|plugin, held| {
+            spec.plugins
+                .get(plugin)
+                .is_none_or(|plugin_spec| plugin_spec.enabled == *held)
+        });
         self.attempts.retain(|p| spec.plugins.contains_key(p));
         if std::mem::take(&mut self.takes_over) {
             let enabled = spec.plugins.iter().filter(|(_, p)| p.enabled.is_some());
@@ -195,23 +210,30 @@ impl LedgerState {
     }
 }
 
+/// Whether `spec` says the same as the stored spec. Before its upgrade, this agent may have got it
+/// without the parts of newer feature levels.
+fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
+    spec.hash() == stored.hash() || spec.clone().at_level(Level::ONE).hash() == stored.hash()
+}
+
+/// The open ledger. It holds the lock on the state directory.
 #[derive(Debug)]
 pub struct Ledger {
     path: PathBuf,
     record: LedgerState,
-    /// Number of the newest link directory of this run, at most the record's.
-    generation: u64,
+    /// The number of the newest link directory of this run. It never exceeds the reserved numbers.
+    last_link_dir_number: u64,
     /// The content on the disk.
     written: Vec<u8>,
     _lock: File,
 }
 
-fn unusable(path: &Path, error: &io::Error) -> Fault {
+fn state_dir_fault(path: &Path, error: &io::Error) -> Fault {
     Fault::new(Code::STATE_DIR, format!("{}: {error}", path.display()))
         .hint("check the agent's state_dir")
 }
 
-fn corrupt(path: &Path, why: impl std::fmt::Display) -> Fault {
+fn corruption_fault(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(
         Code::LEDGER_CORRUPT,
         format!("{} is damaged: {why}", path.display()),
@@ -220,7 +242,7 @@ fn corrupt(path: &Path, why: impl std::fmt::Display) -> Fault {
 }
 
 /// Puts the digest of `body` before it.
-fn seal(body: &[u8]) -> Vec<u8> {
+fn with_checksum(body: &[u8]) -> Vec<u8> {
     [format!("{}\n", Digest::of(body)).as_bytes(), body].concat()
 }
 
@@ -250,13 +272,10 @@ impl Ledger {
         } = config;
         let mut ledger = Self::read(state_dir)?;
 
-        let wanted = ephemeral.then(|| group.as_str());
-        let is_others = ledger
-            .record
-            .node
-            .as_ref()
-            .is_some_and(|known| known != node);
-        if nonce::group(&ledger.record.nonce) != wanted || is_others && *ephemeral {
+        // The nonce of an ephemeral node names its group, and that of a permanent node names none.
+        let expected_group = ephemeral.then(|| group.as_str());
+        let has_wrong_nonce = nonce::group(&ledger.record.nonce) != expected_group;
+        if has_wrong_nonce || (*ephemeral && ledger.belongs_to_other_node(node)) {
             let random = uuid::Uuid::new_v4();
             ledger.record.start_over(if *ephemeral {
                 nonce::ephemeral(group, random)
@@ -268,7 +287,7 @@ impl Ledger {
     }
 
     fn read(dir: &Path) -> Result<Self, Fault> {
-        let failed = |e| unusable(dir, &e);
+        let failed = |e| state_dir_fault(dir, &e);
         fs::create_dir_all(dir).map_err(failed)?;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
@@ -279,27 +298,31 @@ impl Ledger {
             )
             .hint("stop the other agent, or give this one its own state_dir"));
         }
+
         let path = dir.join("ledger");
         let record = match fs::read(&path) {
-            Ok(bytes) => parse(&bytes).map_err(|why| corrupt(&path, why))?,
+            Ok(bytes) => parse(&bytes).map_err(|why| corruption_fault(&path, why))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => LedgerState {
                 nonce: uuid::Uuid::new_v4().to_string(),
                 ..LedgerState::default()
             },
             Err(e) => return Err(failed(e)),
         };
-        let generation = record.generation;
         Ok(Self {
             path,
+            last_link_dir_number: record.generation,
             record,
-            generation,
             written: Vec::new(),
             _lock: lock,
         })
     }
 
+    fn belongs_to_other_node(&self, node: &NodeId) -> bool {
+        self.record.node.as_ref().is_some_and(|owner| owner != node)
+    }
+
     fn check_node(self, dir: &Path, node: &NodeId) -> Result<Self, Fault> {
-        if self.record.node.as_ref().is_some_and(|known| known != node) {
+        if self.belongs_to_other_node(node) {
             return Err(Fault::new(
                 Code::STATE_DIR,
                 format!("{} belongs to another node", dir.display()),
@@ -324,7 +347,7 @@ impl Ledger {
     pub fn start(mut self, node: &NodeId) -> Self {
         self.record.node = Some(node.clone());
         self.record.restart();
-        self.generation = self.record.generation;
+        self.last_link_dir_number = self.record.generation;
         self.write("ledger.start");
         self
     }
@@ -340,24 +363,27 @@ impl Ledger {
     /// `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn peek(dir: &Path) -> Result<LedgerState, Fault> {
         let path = dir.join("ledger");
-        let bytes = guarded::read(&path).map_err(|e| unusable(&path, &e))?;
-        parse(&bytes).map_err(|why| corrupt(&path, why))
+        let bytes = guarded::read(&path).map_err(|e| state_dir_fault(&path, &e))?;
+        parse(&bytes).map_err(|why| corruption_fault(&path, why))
     }
 
     pub fn record(&self) -> &LedgerState {
         &self.record
     }
 
-    /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of `GENERATIONS`.
+    /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of `LINK_DIR_NUMBERS_PER_WRITE`.
     pub fn reserve_link_dir_number(&mut self) -> u64 {
-        if self.generation >= self.record.generation {
-            self.update("ledger.generation", |r| r.generation += GENERATIONS);
+        if self.last_link_dir_number >= self.record.generation {
+            self.update("ledger.generation", |record| {
+                record.generation += LINK_DIR_NUMBERS_PER_WRITE
+            });
         }
-        self.generation += 1;
-        self.generation
+        self.last_link_dir_number += 1;
+        self.last_link_dir_number
     }
 
     /// Makes a change that a crash may lose. The next [`Self::update`] writes it to the disk.
+    // RENAME: update_in_memory
     pub fn remember(&mut self, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
     }
@@ -373,9 +399,14 @@ impl Ledger {
         if body == self.written {
             return;
         }
-        if let Err(error) = durable::replace(step, &self.path, &seal(&body)) {
-            tracing::error!(%error, path = %self.path.display(), "{}: exiting, because the content of the disk is unknown", Code::LEDGER_WRITE_FAILED);
-            std::process::exit(70);
+        if let Err(error) = durable::replace(step, &self.path, &with_checksum(&body)) {
+            tracing::error!(
+                %error,
+                path = %self.path.display(),
+                "{}: exiting, because the content of the disk is unknown",
+                Code::LEDGER_WRITE_FAILED
+            );
+            std::process::exit(durable::EXIT_DISK_STATE_UNKNOWN);
         }
         self.written = body;
     }
@@ -388,19 +419,20 @@ impl Ledger {
         if !self.record.admits(&spec)? {
             return Ok(false);
         }
-        self.update("ledger.spec", |r| r.follow(spec));
+        self.update("ledger.spec", |record| record.follow(spec));
         Ok(true)
     }
 }
 
+/// Parses the file: a line with the checksum, and then JSON.
 fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
     let end = bytes
         .iter()
         .position(|b| *b == b'\n')
         .ok_or("the file has no checksum")?;
-    let sum = &bytes[..end];
+    let checksum = &bytes[..end];
     let body = &bytes[end + 1..];
-    if sum != Digest::of(body).to_string().as_bytes() {
+    if checksum != Digest::of(body).to_string().as_bytes() {
         return Err("the checksum does not match".into());
     }
     serde_json::from_slice(body).map_err(|e| e.to_string())
@@ -445,6 +477,8 @@ mod tests {
         let nonce = ledger.record().nonce.clone();
         let boot = ledger.record().boot;
         drop(ledger);
+
+        // Locking alone keeps the nonce, and does not count as a start.
         assert_eq!(
             Ledger::lock(&config(dir.path(), "node = 'n1'"))
                 .unwrap()
@@ -454,6 +488,8 @@ mod tests {
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(ledger.record().nonce, nonce);
         assert_eq!(ledger.record().boot, boot + 1);
+
+        // The stored spec still rejects an older one, and other content under its generation.
         assert_eq!(ledger.accept(spec(4)).unwrap_err().code, Code::STALE_SPEC);
         let other = NodeSpec {
             task: Some(kctl_shared::spec::EntityTask {
@@ -486,8 +522,8 @@ mod tests {
         };
         let mut image = start("node = 'n1'").unwrap();
         image.accept(spec(5)).unwrap();
-        image.update("ledger.managed", |r| {
-            r.managed.extend(["p".parse().unwrap()])
+        image.update("ledger.managed", |record| {
+            record.managed.extend(["p".parse().unwrap()])
         });
         let former = image.record().clone();
         drop(image);
@@ -497,7 +533,11 @@ mod tests {
             .unwrap()
             .record()
             .clone();
-        assert_eq!((new.boot, new.spec, new.managed), (1, None, former.managed));
+        assert_eq!(new.boot, 1);
+        assert_eq!(new.spec, None);
+        assert_eq!(new.managed, former.managed);
+
+        // The new installation survives a restart, but not another change of the node.
         assert_eq!(
             start("node = 'n2'\nephemeral = true")
                 .unwrap()
@@ -521,11 +561,13 @@ mod tests {
         assert!(ledger.accept(spec(5)).unwrap());
         let release =
             |version: &str| Some(ReleaseRef::new(version, Digest::of(version.as_bytes())));
-        let asked = kctl_shared::spec::PluginSpec {
+        let plugin_spec = kctl_shared::spec::PluginSpec {
             enabled: release("1"),
             ..Default::default()
         };
-        let plugins = BTreeMap::from([("p".parse().unwrap(), asked)]);
+        let plugins = BTreeMap::from([("p".parse().unwrap(), plugin_spec)]);
+
+        // A spec of another epoch must name the epoch that it supersedes.
         for (epoch, generation) in [(2, 9), (2, 1), (0, 9)] {
             let other = NodeSpec {
                 epoch,
@@ -539,6 +581,7 @@ mod tests {
             };
             assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
         }
+
         let other = NodeSpec {
             epoch: 2,
             supersedes: Some(1),
@@ -552,6 +595,8 @@ mod tests {
             Code::EPOCH_CHANGED,
             "no way back"
         );
+
+        // The plugin stays held until the new cluster enables another release.
         let mut later = NodeSpec {
             generation: 8,
             ..other

@@ -1,4 +1,5 @@
-//! The agent beside one Kong node: makes the node equal to its spec and proves it.
+//! The agent that runs beside one Kong node. It makes the node match its *spec*, the desired state
+//! from the control plane, and *proves* the result by checking what the running Kong has loaded.
 //!
 //! ```text
 //! control plane ◀──stream── session ──specs──▶ agent ──▶ ledger (fences, proof, attempts)
@@ -7,11 +8,17 @@
 //!                 lease ──▶ entities ──report──▶┘
 //! ```
 //!
-//! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
-//! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
-//! plugin entities beside the loop. [`boot_gate`] prepares a node before Kong starts, without the loop.
-//! [`servers`] runs the plugins in Go. [`rights`] and [`guarded`] keep root from acting for other users.
-//! [`entry`] wires everything together.
+//! | Module | Job |
+//! |---|---|
+//! | [`entry`] | Connects the parts. A queue carries specs; watch channels carry the newest state |
+//! | [`session`] | The stream to the control plane's leader |
+//! | [`agent`] | The main loop, with its state file in [`ledger`] |
+//! | [`reconcile`], [`attempts`], [`action`] | Decide what the loop does next, without I/O |
+//! | [`gateway`], [`packages`] | The ports to Kong and to the plugin files |
+//! | [`entities`] | Reads and writes Kong's plugin entities, beside the loop |
+//! | [`boot_gate`], [`container`] | Prepare a node before Kong starts, without the loop |
+//! | [`servers`] | Runs the plugins in Go |
+//! | [`rights`], [`guarded`] | Keep root from acting for other users |
 
 pub mod action;
 pub mod agent;

@@ -35,10 +35,10 @@ impl Members {
         }
     }
 
-    /// The member to try at this turn.
-    pub fn at(&self, turn: usize) -> String {
+    /// The member for the attempt with this number, round-robin over all members.
+    pub fn at(&self, attempt: usize) -> String {
         let mut all = self.all();
-        all.swap_remove(turn % all.len())
+        all.swap_remove(attempt % all.len())
     }
 
     pub fn all(&self) -> Vec<String> {
@@ -48,20 +48,20 @@ impl Members {
         learned.iter().chain(others).cloned().collect()
     }
 
-    /// One of the configured members.
-    pub fn configured(&self, turn: usize) -> String {
-        self.configured[turn % self.configured.len()].clone()
+    /// Like [`Self::at`], over the configured members only.
+    pub fn configured(&self, attempt: usize) -> String {
+        self.configured[attempt % self.configured.len()].clone()
     }
 
     /// Stores the members that the control plane named.
     pub fn learn(&self, urls: Vec<String>) {
-        let dialled = urls.iter().all(|url| self.dialer.check(url).is_ok());
+        let are_all_permitted = urls.iter().all(|url| self.dialer.check(url).is_ok());
         let mut learned = self.learned.lock();
         // Ignore a list that equals the configuration.
-        let known = learned.is_empty()
+        let equals_configuration = learned.is_empty()
             && urls.len() == self.configured.len()
             && urls.iter().all(|url| self.configured.contains(url));
-        if urls.is_empty() || !dialled || known || *learned == urls {
+        if urls.is_empty() || !are_all_permitted || equals_configuration || *learned == urls {
             return;
         }
         tracing::info!(?urls, "members of the control plane");
@@ -91,6 +91,7 @@ mod tests {
         let members = open();
         assert_eq!(all(&members, 2), [url(1), url(2)]);
         members.learn(vec![url(2), url(3)]);
+        // Ignored: an unencrypted address off loopback, and an empty list.
         members.learn(vec!["http://192.0.2.1:1".into()]);
         members.learn(Vec::new());
         assert_eq!(all(&members, 3), [url(2), url(3), url(1)]);

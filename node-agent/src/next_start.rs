@@ -1,4 +1,4 @@
-//! Tracks releases that the agent put into kong.conf while Kong was down.
+//! Tracks *arranged* releases: those that the agent put into kong.conf while Kong was down.
 //!
 //! Such a release replaces the proven one in the ledger at once: the former release may be why Kong is down, so nothing
 //! may return to it untested. It is reported as loaded only after Kong has started and the proof holds.
@@ -24,6 +24,7 @@ pub struct NextStart {
 
 impl NextStart {
     /// Records that kong.conf has `wanted` now, after a change of `plugin`.
+    // RENAME: record_arranged
     pub fn arranged(
         &mut self,
         plugin: &PluginName,
@@ -43,6 +44,7 @@ impl NextStart {
     }
 
     /// Records each plugin of the spec whose release in `wanted` is not the `proven` one.
+    // RENAME: record_arranged_changes
     pub fn arranged_changes(
         &mut self,
         spec: &NodeSpec,
@@ -66,10 +68,12 @@ impl NextStart {
         self.arranged.get(plugin).copied()
     }
 
+    /// Whether no Kong was seen to run the plugin's arranged release yet.
     pub fn awaits(&self, plugin: &PluginName) -> bool {
         self.awaited.contains(plugin)
     }
 
+    /// Whether any plugin waits for Kong to start.
     pub fn is_awaited(&self) -> bool {
         !self.awaited.is_empty()
     }

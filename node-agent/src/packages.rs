@@ -1,5 +1,10 @@
 //! Manages plugin files on the node: how each install method places and removes them.
 //!
+//! A *placement* is a release with the method that put it on the node. The agent keeps a directory,
+//! the *slot*, for each. *Extras* are the modules of a release outside `kong/plugins/<plugin>`.
+//! The *staged* files are those that the slot refers to. The *placed* files are those that Kong
+//! loads. The two differ only for a shared LuaRocks tree, which is filled from the slot.
+//!
 //! ```text
 //! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement, see [`slot`]
 //! <lua_dir>/gen/<n>/kong/plugins/<plugin> ->   its files: in the slot, in a shared tree, or in a directory of others
@@ -45,36 +50,38 @@ use tempfile::TempDir;
 use crate::config::Config;
 use crate::gateway::WantedPlugins;
 use crate::relocation;
-pub(crate) use discovered::artifact_in_go;
+pub(crate) use discovered::build_go_artifact;
 pub(crate) use disk::failed;
 use disk::make_dirs;
 pub use link_dir::Links;
 use luarocks::Luarocks;
-use slot::{Note, TREE_LUA, modules, slot};
+use slot::{Note, TREE_LUA_DIR, modules_dir, slot_path};
 use tree::RockTree;
 
+/// The plugin files of a node. Clones share their caches.
 #[derive(Clone, Debug)]
 pub struct Packages {
+    /// The agent's `lua_dir`.
     root: PathBuf,
     luarocks: Luarocks,
     /// Notices about plugins whose files could not all be deleted. They stay until the plugin is placed again.
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
-    seen: Arc<Mutex<integrity::IntegrityCache>>,
-    found: Arc<Mutex<discovered::DiscoveryCache>>,
+    integrity_cache: Arc<Mutex<integrity::IntegrityCache>>,
+    discovery_cache: Arc<Mutex<discovered::DiscoveryCache>>,
 }
 
 /// Runs disk work in another thread, so that the agent's only thread is not blocked.
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+    work_dir: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    spawn_blocking(work)
+    spawn_blocking(work_dir)
         .await
         .unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
 }
 
 /// The plugin's own directory of a release with the method `store`.
 pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
-    Packages::beside(lua_dir).kept_dir(
+    Packages::beside(lua_dir).staged_dir(
         plugin,
         &Placement {
             digest,
@@ -89,19 +96,7 @@ impl Packages {
     /// # Errors
     /// `LUA_DIR` when the directories cannot be made.
     pub fn open(root: &Path, luarocks: Option<PathBuf>) -> Result<Self, Fault> {
-        let make = || -> io::Result<()> {
-            for dir in Method::NAMES.iter().chain(&["gen", "staging", "trash"]) {
-                make_dirs(&root.join(dir))?;
-            }
-            // Delete what a crash left unfinished. Nothing refers to it.
-            for dir in ["staging", "trash"] {
-                for entry in fs::read_dir(root.join(dir))?.flatten() {
-                    fs::remove_dir_all(entry.path())?;
-                }
-            }
-            Ok(())
-        };
-        make().map_err(|error| unusable(root, &error))?;
+        prepare_directories(root).map_err(|error| lua_dir_fault(root, &error))?;
         Ok(Self {
             luarocks: Luarocks {
                 bin: luarocks,
@@ -115,27 +110,29 @@ impl Packages {
     ///
     /// # Errors
     /// `LUA_DIR`.
+    // RENAME: from_config
     pub fn of(config: &Config) -> Result<Self, Fault> {
         let mut packages = Self::open(&config.lua_dir, config.kong.luarocks.clone())?;
         packages.luarocks.agent = Some(config.clone().into());
         relocation::bring_releases(config, &packages.staging_dir())
-            .map_err(|error| unusable(&config.lua_dir, &error))?;
+            .map_err(|error| lua_dir_fault(&config.lua_dir, &error))?;
         Ok(packages)
     }
 
     /// Opens the directories read-only, while another process may work on them.
+    // RENAME: read_only
     pub fn beside(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
             luarocks: Luarocks::default(),
             notices: Arc::default(),
-            seen: Arc::default(),
-            found: Arc::default(),
+            integrity_cache: Arc::default(),
+            discovery_cache: Arc::default(),
         }
     }
 
     fn slot(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
-        self.root.join(slot(plugin, placement))
+        self.root.join(slot_path(plugin, placement))
     }
 
     /// The directory for temporary files.
@@ -143,7 +140,7 @@ impl Packages {
         self.root.join("staging")
     }
 
-    fn staging(&self) -> Result<TempDir, Failure> {
+    fn create_staging_dir(&self) -> Result<TempDir, Failure> {
         let dir = self.staging_dir();
         tempfile::tempdir_in(&dir).map_err(|e| failed("cannot work in", &dir, &e))
     }
@@ -160,14 +157,15 @@ impl Packages {
 
     /// Placements on this node, by name alone; see [`Self::verify`].
     pub fn stored(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
-        slot::all(&self.root)
+        slot::list_placements(&self.root)
     }
 
     pub fn notices(&self) -> Vec<Failure> {
         self.notices.lock().values().cloned().collect()
     }
 
-    fn note(&self, plugin: &PluginName, notice: Option<Failure>) {
+    /// Sets or clears the plugin's notice.
+    fn set_notice(&self, plugin: &PluginName, notice: Option<Failure>) {
         let mut notices = self.notices.lock();
         match notice {
             Some(notice) => notices.insert(plugin.clone(), notice),
@@ -176,21 +174,21 @@ impl Packages {
     }
 
     /// The plugin's own directory in its slot, or for method `path` where it was found.
-    fn kept_dir(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
+    fn staged_dir(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let slot = self.slot(plugin, placement);
         if let Method::Path { .. } = placement.method
-            && let Some(found) = Note::read(&slot).and_then(|n| n.found)
+            && let Some(found) = Note::read(&slot).and_then(|note| note.found)
         {
             return found;
         }
-        slot.join(modules(&placement.method))
+        slot.join(modules_dir(&placement.method))
             .join("kong/plugins")
             .join(plugin.as_str())
     }
 
-    /// The Lua root above [`Self::kept_dir`], with the modules beside the plugin's own directory.
-    fn kept_root(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
-        let dir = self.kept_dir(plugin, placement);
+    /// The Lua root above [`Self::staged_dir`], with the modules beside the plugin's own directory.
+    fn staged_root(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
+        let dir = self.staged_dir(plugin, placement);
         path_method::lua_root(&dir, plugin)
             .unwrap_or(&dir)
             .to_path_buf()
@@ -199,15 +197,15 @@ impl Packages {
     /// Modules beside the plugin's own directory.
     fn extras(&self, plugin: &PluginName, placement: &Placement) -> Vec<String> {
         Note::read(&self.slot(plugin, placement))
-            .map(|n| n.extras)
+            .map(|note| note.extras)
             .unwrap_or_default()
     }
 
     /// The Lua root that Kong loads from.
     fn placed_root(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         match placement.method.shared_tree() {
-            Some(tree) => tree.join(TREE_LUA),
-            None => self.kept_root(plugin, placement),
+            Some(tree) => tree.join(TREE_LUA_DIR),
+            None => self.staged_root(plugin, placement),
         }
     }
 
@@ -215,7 +213,7 @@ impl Packages {
     fn placed_dir(&self, plugin: &PluginName, placement: &Placement) -> Option<PathBuf> {
         match placement.method.shared_tree() {
             Some(tree) => Some(self.tree(plugin, tree).dir()),
-            None => Some(self.kept_dir(plugin, placement)).filter(|dir| dir.is_dir()),
+            None => Some(self.staged_dir(plugin, placement)).filter(|dir| dir.is_dir()),
         }
     }
 
@@ -230,28 +228,43 @@ impl Packages {
     }
 
     fn is_in_go(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        placement.method.is_store() && self.kept_dir(plugin, placement).join(DUMP).is_file()
+        placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP).is_file()
     }
 
     fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let dir = self.kept_dir(plugin, placement);
-        let root = self.kept_root(plugin, placement);
-        let found = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
-        found.is_ok_and(|(found, ..)| found == placement.digest)
+        let dir = self.staged_dir(plugin, placement);
+        let root = self.staged_root(plugin, placement);
+        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
+        hashes.is_ok_and(|(digest, ..)| digest == placement.digest)
     }
 
     /// Whether deploying `wanted` replaces files that `before` loads.
+    // RENAME: replaces_loaded_files
     pub fn replaces(&self, wanted: &WantedPlugins, before: &WantedPlugins) -> bool {
         before.listed.iter().any(|(plugin, old)| {
-            let new = wanted.listed.get(plugin);
-            old.method.shared_tree().is_some_and(|tree| {
-                new.is_some_and(|n| n.method.shared_tree() == Some(tree) && n.digest != old.digest)
-            })
+            let Some(new) = wanted.listed.get(plugin) else {
+                return false;
+            };
+            let tree = old.method.shared_tree();
+            tree.is_some() && new.method.shared_tree() == tree && new.digest != old.digest
         })
     }
 }
 
-fn unusable(lua_dir: &Path, error: &io::Error) -> Fault {
+fn prepare_directories(root: &Path) -> io::Result<()> {
+    for dir in Method::NAMES.iter().chain(&["gen", "staging", "trash"]) {
+        make_dirs(&root.join(dir))?;
+    }
+    // Delete what a crash left unfinished. Nothing refers to it.
+    for dir in ["staging", "trash"] {
+        for entry in fs::read_dir(root.join(dir))?.flatten() {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn lua_dir_fault(lua_dir: &Path, error: &io::Error) -> Fault {
     Fault::new(Code::LUA_DIR, format!("{}: {error}", lua_dir.display()))
         .hint("check the agent's lua_dir")
 }

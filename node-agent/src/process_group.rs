@@ -6,6 +6,7 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
+/// Against one process of normal priority, a process that is this much nicer gets a quarter of a core.
 const NICENESS: i32 = 5;
 
 /// Kills the whole group when it is dropped.
@@ -25,16 +26,18 @@ impl ProcessGroup {
         Ok((child, Self(group)))
     }
 
-    /// Makes the group give way to other processes, without starving it: against one of them, it gets a quarter of a core.
+    /// Lowers the group's priority without starving it.
+    // RENAME: lower_priority
     pub fn give_way(&self) {
-        let own = rustix::process::getpriority_process(None).unwrap_or(0);
-        // If this fails, the command runs at the agent's priority.
-        let _lowered = self
-            .0
-            .map(|group| rustix::process::setpriority_pgrp(Some(group), own + NICENESS));
+        let agent_niceness = rustix::process::getpriority_process(None).unwrap_or(0);
+        if let Some(group) = self.0 {
+            // If this fails, the command runs at the agent's priority.
+            let _ = rustix::process::setpriority_pgrp(Some(group), agent_niceness + NICENESS);
+        }
     }
 
-    /// Lets the processes that the command has left live on.
+    /// Gives up the group without killing it, so that processes which the command started go on.
+    // RENAME: detach
     pub fn keep(mut self) {
         self.0 = None;
     }

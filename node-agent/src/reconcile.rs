@@ -3,12 +3,18 @@
 //! Level-triggered: it depends only on the present state, not on how the node got there. The shell executes the first
 //! action, observes, and calls this again.
 //!
-//! Plugins that wait for a scratch Kong or a reload share one. If that fails, each gets its own, to find the plugin that causes the
-//! failure. Plugins that are in use but not listed are always added together, because Kong rejects a list that lacks
-//! one of them. So are plugins whose shared module changes.
+//! It first decides for each plugin alone (`round.rs`), and then combines the decisions:
 //!
-//! After drift, the agent restores a changed kong.conf without a reload if Kong still runs the right plugins. Changed
-//! files need a reload, because Kong may have loaded them.
+//! - Plugins that wait for a preflight (the test in a scratch Kong) or for a reload share one. If
+//!   that fails, each gets its own, to find the plugin that causes the failure.
+//! - Plugins that are in use but not listed are always added together, because Kong rejects a list
+//!   that lacks one of them. So are *companions*: plugins whose shared module changes.
+//! - A *rescue*, the rollback of a change that does harm, comes first and shares no reload.
+//!
+//! A plugin is *listed* if Kong's `plugins` setting names it. The *proven* list is the last one that
+//! Kong was seen to run. *Drift* is a change by others. The agent restores a changed kong.conf
+//! without a reload if Kong still runs the right plugins. Changed files need a reload, because Kong
+//! may have loaded them.
 #![deny(clippy::disallowed_methods)]
 
 mod companions;
@@ -32,7 +38,7 @@ use crate::next_start::NextStart;
 use crate::takeovers::Takeovers;
 use companions::Choice;
 pub use companions::Conflicts;
-use round::{Next, PluginRound};
+use round::{NextStep, PluginRound};
 
 /// The observed state of the node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -54,6 +60,7 @@ pub struct NodeObservation {
     pub takeovers: Takeovers,
     /// Whether there are link directories that neither kong.conf, nor the prepared configuration, nor a proof
     /// names.
+    // RENAME: has_idle_link_dirs
     pub idle_link_dirs: bool,
     /// What the agent did not remove because it was not its own, and a start from the fallback.
     pub notices: Vec<Failure>,
@@ -65,6 +72,7 @@ pub struct NodeObservation {
     /// Plugins that are listed or loaded, but that others installed.
     pub found: Vec<FoundPlugin>,
     pub policy: AgentPolicy,
+    // RENAME: drain_state
     pub traffic: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
@@ -119,29 +127,30 @@ impl Default for AgentPolicy {
     }
 }
 
+/// Returns the actions that are due, the most urgent first.
 pub fn reconcile(
     spec: &NodeSpec,
     observed: &NodeObservation,
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    if observed.rollback_due {
-        // The files are restored, but Kong may need a fix before it can start and end the rollback.
-        let helps = |a: &Action| {
+    if !observed.rollback_due {
+        return plan_actions(spec, observed, attempts, now);
+    }
+
+    // The files are restored, but Kong may need a fix before it can start and end the rollback.
+    let mut actions = Vec::new();
+    if is_ready_to_start(observed) {
+        actions = plan_actions(spec, observed, attempts, now);
+        actions.retain(|action| {
             matches!(
-                a,
+                action,
                 Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. }
             )
-        };
-        let fixes = is_ready_to_start(observed).then(|| follow(spec, observed, attempts, now));
-        return fixes
-            .into_iter()
-            .flatten()
-            .filter(helps)
-            .chain([Action::RollBack])
-            .collect();
+        });
     }
-    follow(spec, observed, attempts, now)
+    actions.push(Action::RollBack);
+    actions
 }
 
 /// Whether Kong is down, and kong.conf names the link directory of `observed.proven`.
@@ -150,16 +159,20 @@ fn is_ready_to_start(observed: &NodeObservation) -> bool {
         && observed.kong.conf_link_dir == observed.proven.link_dir
 }
 
-fn follow(
+fn plan_actions(
     spec: &NodeSpec,
     observed: &NodeObservation,
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
+    // A node on hold only leaves or joins its load balancer.
     if let Some(hold) = &spec.hold {
-        return drain(observed, hold.drain, BTreeMap::new())
-            .into_iter()
-            .collect();
+        let action = if hold.drain {
+            drain(observed, BTreeMap::new())
+        } else {
+            undrain(observed)
+        };
+        return action.into_iter().collect();
     }
 
     if observed.next_start.is_awaited()
@@ -170,8 +183,9 @@ fn follow(
     }
 
     // Decide for each plugin. Those that need a reload are collected, so that they can share one.
-    let rounds = spec.plugins.iter();
-    let rounds: Vec<_> = rounds
+    let rounds: Vec<_> = spec
+        .plugins
+        .iter()
         .map(|(plugin, spec)| PluginRound {
             plugin,
             spec,
@@ -181,39 +195,35 @@ fn follow(
         })
         .collect();
     let mut actions = Vec::new();
-    let mut turns = Vec::new();
+    let mut awaiting_reload = Vec::new();
     for round in &rounds {
-        match round.next() {
-            Some(Next::Now(action)) => actions.extend(with_companions(*action, spec, observed)),
-            Some(Next::Turn) => turns.push(round),
+        match round.next_step() {
+            Some(NextStep::Now(action)) => actions.extend(with_companions(*action, spec, observed)),
+            Some(NextStep::Reload) => awaiting_reload.push(round),
             None => {}
         }
     }
-    let mut actions = preflights::shared(actions, observed, attempts);
-    turns.retain(|turn| old_workers::obstacle(turn.plugin, spec, observed).is_none());
-    let ready: BTreeSet<_> = turns.iter().map(|turn| turn.plugin.clone()).collect();
-    turns.retain(|turn| {
-        turn.companions(spec)
-            .is_some_and(|all| all.is_subset(&ready))
-    });
+    let mut actions = preflights::merge(actions, observed, attempts);
+    retain_unblocked(&mut awaiting_reload, spec, observed);
+
     // A rescue shares its reload with no other change, which could fail it.
-    let is_rescue = |turn: &&PluginRound<'_>| spec.purpose(turn.plugin) == Purpose::Rescue;
-    let rescues = turns.iter().any(is_rescue);
-    if rescues {
-        turns.retain(is_rescue);
+    let is_rescue = |round: &&PluginRound<'_>| spec.purpose(round.plugin) == Purpose::Rescue;
+    let has_rescue = awaiting_reload.iter().any(is_rescue);
+    if has_rescue {
+        awaiting_reload.retain(is_rescue);
     }
 
     // Where the policy asks for it, drain the node before the reload. A rescue goes on if that fails.
     let must_drain = observed.policy.drains
         && observed.traffic != DrainState::Out
-        && !(rescues && observed.hook_failure.is_some());
-    match enact(&turns, &rounds, spec, observed, now) {
+        && !(has_rescue && observed.hook_failure.is_some());
+    match plan_reload(&awaiting_reload, &rounds, spec, observed, now) {
         Some(Action::Enact { plugins, .. }) if must_drain => {
-            actions.extend(drain(observed, true, plugins));
+            actions.extend(drain(observed, plugins));
         }
         Some(action) => actions.push(action),
         // Bring the node back only when no other plugin waits for a reload.
-        None if turns.is_empty() => actions.extend(drain(observed, false, BTreeMap::new())),
+        None if awaiting_reload.is_empty() => actions.extend(undrain(observed)),
         None => {}
     }
 
@@ -222,31 +232,53 @@ fn follow(
         actions.push(Action::DeleteIdleLinkDirs);
     }
 
-    if observed.policy.is_passive
-        && spec
-            .plugins
-            .values()
-            .all(|plugin| plugin.operation.is_empty())
-    {
+    let has_operation = spec
+        .plugins
+        .values()
+        .any(|plugin| !plugin.operation.is_empty());
+    if observed.policy.is_passive && !has_operation {
         actions
             .retain(|action| matches!(action, Action::Delete { .. } | Action::DeleteIdleLinkDirs));
     }
 
-    // Cheap and harmless actions first, so that a reload delays as little as possible. Only a rescue comes before them.
-    actions.sort_by_key(|a| match a {
+    actions.sort_by_key(|action| rank(action, has_rescue));
+    actions
+}
+
+/// Keeps the plugins whose reload waits neither for old workers nor for a companion.
+fn retain_unblocked(
+    awaiting_reload: &mut Vec<&PluginRound<'_>>,
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+) {
+    awaiting_reload.retain(|round| old_workers::obstacle(round.plugin, spec, observed).is_none());
+    let ready_plugins: BTreeSet<_> = awaiting_reload
+        .iter()
+        .map(|round| round.plugin.clone())
+        .collect();
+    awaiting_reload.retain(|round| {
+        round
+            .companions(spec)
+            .is_some_and(|companions| companions.is_subset(&ready_plugins))
+    });
+}
+
+/// The order of actions. Cheap and harmless ones come first, so that a reload delays as little as
+/// possible. Only a rescue comes before them.
+fn rank(action: &Action, has_rescue: bool) -> u8 {
+    match action {
         Action::RollBack | Action::Confirm => 0,
-        Action::Drain { .. } | Action::Enact { .. } if rescues => 0,
+        Action::Drain { .. } | Action::Enact { .. } if has_rescue => 0,
         Action::Fetch { .. } => 1,
         Action::Preflight { .. } => 2,
         Action::Drain { .. } | Action::Enact { .. } | Action::Arrange { .. } => 3,
         Action::Undrain => 4,
         Action::Delete { .. } => 5,
         Action::DeleteIdleLinkDirs => 6,
-    });
-    actions
+    }
 }
 
-/// `None` while the files of a companion are not there.
+/// Adds the changes of the plugin's companions to an action. `None` while files of one are missing.
 fn with_companions(
     mut action: Action,
     spec: &NodeSpec,
@@ -270,75 +302,63 @@ fn with_companions(
     Some(action)
 }
 
-/// Takes the node out of the load balancer, or brings it back once Kong serves. Does nothing without hooks.
-fn drain(
-    observed: &NodeObservation,
-    out: bool,
-    plugins: BTreeMap<PluginName, Grant>,
-) -> Option<Action> {
-    let wanted = if out { DrainState::Out } else { DrainState::In };
-    if !observed.policy.drains || observed.traffic == wanted || observed.hook_failure.is_some() {
-        return None;
-    }
-    if out {
-        return Some(Action::Drain { plugins });
-    }
-    observed.kong.facts.is_healthy().then_some(Action::Undrain)
+/// Takes the node out of its load balancer.
+fn drain(observed: &NodeObservation, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
+    is_hook_due(observed, DrainState::Out).then_some(Action::Drain { plugins })
 }
 
-/// Makes one reload for all plugins that wait for one. Plugins that failed together are then tried one by one. Plugins
-/// in use that are not listed always go together, even those that should wait longer, because Kong rejects any list
-/// that lacks one of them.
-fn enact(
-    turns: &[&PluginRound<'_>],
+/// Brings the node back into its load balancer, once Kong serves.
+fn undrain(observed: &NodeObservation) -> Option<Action> {
+    let is_due = is_hook_due(observed, DrainState::In) && observed.kong.facts.is_healthy();
+    is_due.then_some(Action::Undrain)
+}
+
+/// Whether a hook should run now to reach `target`. A hook that has just failed pauses first.
+fn is_hook_due(observed: &NodeObservation, target: DrainState) -> bool {
+    observed.policy.drains && observed.traffic != target && observed.hook_failure.is_none()
+}
+
+/// Plans one reload for the plugins in `awaiting_reload`, or the preflight that it still needs.
+fn plan_reload(
+    awaiting_reload: &[&PluginRound<'_>],
     rounds: &[PluginRound<'_>],
     spec: &NodeSpec,
     observed: &NodeObservation,
     now: Timestamp,
 ) -> Option<Action> {
-    let too_soon = observed
+    let is_too_soon = observed
         .last_reload
         .is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
-    let goes_back = turns
+    let goes_back = awaiting_reload
         .iter()
-        .any(|turn| spec.purpose(turn.plugin).goes_back());
-    if (too_soon && !goes_back) || turns.is_empty() {
+        .any(|round| spec.purpose(round.plugin).goes_back());
+    if (is_too_soon && !goes_back) || awaiting_reload.is_empty() {
         return None;
     }
-    let missing = || rounds.iter().filter(|r| r.is_missed());
-    let alone = || {
-        turns
-            .iter()
-            .filter(|t| t.attempts.must_go_alone(t.plugin, t.spec.grant))
-    };
-    let together: Vec<&PluginRound<'_>> =
-        match alone().find(|t| t.is_missed()).or_else(|| alone().next()) {
-            Some(one) if one.is_missed() => missing().collect(),
-            Some(one) => vec![one],
-            None => turns.iter().copied().chain(missing()).collect(),
-        };
-    let all: BTreeSet<_> = together
-        .iter()
-        .filter_map(|turn| turn.companions(spec))
-        .flatten()
-        .collect();
-    let together = || rounds.iter().filter(|round| all.contains(round.plugin));
 
+    let batch = choose_reload_batch(awaiting_reload, rounds, spec);
+    let mut plugins = BTreeMap::new();
     let mut wanted = observed.proven.clone();
     wanted.link_dir = None;
-    together().for_each(|turn| wanted.change(turn.plugin, turn.spec.enabled.as_ref()));
-    for turn in together().filter(|turn| turn.gives_back()) {
-        wanted.unlisted.remove(turn.plugin);
+    for round in &batch {
+        plugins.insert(round.plugin.clone(), round.spec.grant);
+        wanted.change(round.plugin, round.spec.enabled.as_ref());
+        // After the rollback of a takeover, the user's own copy of the plugin stays listed.
+        if round.gives_back() {
+            wanted.unlisted.remove(round.plugin);
+        }
     }
-    let plugins = together()
-        .map(|t| (t.plugin.clone(), t.spec.grant))
-        .collect();
 
-    // A plugin may load only beside the others of its preflight.
-    match together()
-        .filter_map(|t| t.attempts.passed_only_with_others(t.plugin, &wanted))
-        .max()
-    {
+    // A plugin might load only beside the others of its preflight. Test again if one of them is missing.
+    let preflight = batch
+        .iter()
+        .filter_map(|round| {
+            round
+                .attempts
+                .passed_only_with_others(round.plugin, &wanted)
+        })
+        .max();
+    match preflight {
         Some(how) => Some(Action::Preflight {
             plugins,
             wanted,
@@ -348,6 +368,46 @@ fn enact(
     }
 }
 
+/// Chooses the plugins of the next reload, including their companions.
+///
+/// Usually these are all that wait for one. Plugins that failed together go one by one. Plugins that
+/// are in use but not listed always go together, even those that should wait longer, because Kong
+/// rejects any list that lacks one of them.
+fn choose_reload_batch<'a>(
+    awaiting_reload: &[&'a PluginRound<'a>],
+    rounds: &'a [PluginRound<'a>],
+    spec: &NodeSpec,
+) -> Vec<&'a PluginRound<'a>> {
+    let required = rounds
+        .iter()
+        .filter(|round| round.is_required_but_unlisted());
+    let suspects: Vec<_> = awaiting_reload
+        .iter()
+        .filter(|round| round.attempts.must_go_alone(round.plugin, round.spec.grant))
+        .collect();
+
+    let batch: Vec<&PluginRound<'_>> = if suspects
+        .iter()
+        .any(|round| round.is_required_but_unlisted())
+    {
+        required.collect()
+    } else if let Some(suspect) = suspects.first() {
+        vec![suspect]
+    } else {
+        awaiting_reload.iter().copied().chain(required).collect()
+    };
+
+    let names: BTreeSet<_> = batch
+        .iter()
+        .filter_map(|round| round.companions(spec))
+        .flatten()
+        .collect();
+    rounds
+        .iter()
+        .filter(|round| names.contains(round.plugin))
+        .collect()
+}
+
 /// The purpose of an action for these plugins: that of the least urgent one.
 pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Purpose {
     spec.and_then(|spec| plugins.keys().map(|plugin| spec.purpose(plugin)).min())
@@ -355,6 +415,7 @@ pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -
 }
 
 /// How thorough a preflight the spec asks for.
+// RENAME: preflight_level
 pub fn how(spec: &PluginSpec) -> Preflight {
     if spec.boot {
         Preflight::Boot
@@ -365,72 +426,70 @@ pub fn how(spec: &PluginSpec) -> Preflight {
 
 /// Proven plugins that the next reload would drop, because others removed them, or the settings that they need,
 /// from kong.conf.
+// RENAME: dropped_from_conf
 pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
-    let kong = &observed.kong;
-    let moved = kong.conf_link_dir != observed.proven.link_dir;
-    let listed = |plugin: &PluginName| {
-        kong.conf_plugins
-            .as_ref()
-            .is_none_or(|names| names.iter().any(|n| n == plugin.as_str()))
-    };
-    let given = |release: &ReleaseRef| {
-        kong.conf_nginx
-            .as_ref()
-            .is_none_or(|nginx| release.sets().all(|s| nginx.contains(s)))
-            && (release.runtime.is_lua() || kong.conf_servers.contains(&release.digest))
-    };
-    let readable = kong.conf_plugins.is_some();
-    let proven = observed.proven.listed.iter();
-    proven
-        .filter(move |(plugin, release)| readable && (moved || !listed(plugin) || !given(release)))
+    observed
+        .proven
+        .listed
+        .iter()
+        .filter(|(plugin, release)| is_missing_in_conf(plugin, release, observed))
         .map(|(plugin, _)| plugin)
+}
+
+/// Whether kong.conf lacks something that a proven release needs. False if the file is unreadable.
+fn is_missing_in_conf(
+    plugin: &PluginName,
+    release: &ReleaseRef,
+    observed: &NodeObservation,
+) -> bool {
+    let kong = &observed.kong;
+    let Some(names) = &kong.conf_plugins else {
+        return false;
+    };
+    let has_link_dir = kong.conf_link_dir == observed.proven.link_dir;
+    let has_name = names.iter().any(|name| name == plugin.as_str());
+    let has_nginx_settings = kong
+        .conf_nginx
+        .as_ref()
+        .is_none_or(|nginx| release.sets().all(|setting| nginx.contains(setting)));
+    let has_server = release.runtime.is_lua() || kong.conf_servers.contains(&release.digest);
+    !(has_link_dir && has_name && has_nginx_settings && has_server)
 }
 
 /// Whether the plugin is neither listed nor about to be loaded through something that the agent did.
 pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    let attempts = Attempts::default();
-    let round = PluginRound {
-        plugin,
-        spec,
-        observed,
-        attempts: &attempts,
-        now: Timestamp(0),
-    };
-    round.is_foreign() || round.is_gone()
+    check_plugin(plugin, spec, observed, |round| {
+        round.is_foreign() || round.is_gone()
+    })
 }
 
-/// Whether the plugin is in the directive although this agent never added it.
+/// Whether the plugin is listed although this agent never added it.
 pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound {
-        plugin,
-        spec,
-        observed,
-        attempts: &Attempts::default(),
-        now: Timestamp(0),
-    }
-    .is_foreign()
+    check_plugin(plugin, spec, observed, |round| round.is_foreign())
 }
 
 /// Whether the agent does not change the plugin, because its spec is older than the move of this node to this cluster.
 pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound {
-        plugin,
-        spec,
-        observed,
-        attempts: &Attempts::default(),
-        now: Timestamp(0),
-    }
-    .is_held()
+    check_plugin(plugin, spec, observed, |round| round.is_held())
 }
 
 /// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
 pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
-    PluginRound {
+    check_plugin(plugin, spec, observed, |round| round.needs_repair())
+}
+
+/// Evaluates a predicate that depends neither on past attempts nor on the time.
+fn check_plugin(
+    plugin: &PluginName,
+    spec: &PluginSpec,
+    observed: &NodeObservation,
+    predicate: impl FnOnce(&PluginRound<'_>) -> bool,
+) -> bool {
+    predicate(&PluginRound {
         plugin,
         spec,
         observed,
         attempts: &Attempts::default(),
         now: Timestamp(0),
-    }
-    .needs_repair()
+    })
 }

@@ -1,4 +1,5 @@
-//! Keeps an agent that runs as root out of a Lua directory that other users can change (I26).
+//! Moves an agent that runs as root out of a Lua directory that other users can change. Root must
+//! not write where they could redirect it with a link (I26).
 //!
 //! The agent copies the releases once into a directory of its own, and never writes to the former one. Kong goes on loading
 //! from there until the next change.
@@ -19,20 +20,32 @@ use crate::guarded::{self, Place, find_exposure};
 const COPIED_FROM: &str = "copied-from";
 
 /// The directory to use in place of `lua_dir`; `None` if that is safe, or if no other is.
+// RENAME: choose_safe_lua_dir
 pub fn choose(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
-    let usual = (state_dir == default_state_dir()).then(default_lua_dir);
-    let beside_state =
-        state_dir.with_file_name(format!("{}-lua", state_dir.file_name()?.display()));
-    let mut safe: Vec<PathBuf> = usual.into_iter().chain([beside_state]).collect();
-    safe.retain(|directory| is_usable_lua_dir(directory) && find_exposure(directory).is_none());
+    let mut candidates = Vec::new();
+    if state_dir == default_state_dir() {
+        candidates.push(default_lua_dir());
+    }
+    candidates.push(state_dir.with_file_name(format!("{}-lua", state_dir.file_name()?.display())));
+    candidates
+        .retain(|directory| is_usable_lua_dir(directory) && find_exposure(directory).is_none());
 
     // kong.conf may name the copy by now, so it stays in use even if `lua_dir` has become safe.
-    let copy = safe.iter().find(|directory| is_copy(directory, lua_dir));
-    copy.or_else(|| find_exposure(lua_dir).and(safe.first()))
-        .cloned()
+    if let Some(copy) = candidates
+        .iter()
+        .find(|directory| is_copy_of(directory, lua_dir))
+    {
+        return Some(copy.clone());
+    }
+    let is_exposed = find_exposure(lua_dir).is_some();
+    if is_exposed {
+        candidates.first().cloned()
+    } else {
+        None
+    }
 }
 
-fn is_copy(directory: &Path, former: &Path) -> bool {
+fn is_copy_of(directory: &Path, former: &Path) -> bool {
     fs::read(directory.join(COPIED_FROM))
         .is_ok_and(|path| path == former.as_os_str().as_encoded_bytes())
 }
@@ -41,6 +54,7 @@ fn is_copy(directory: &Path, former: &Path) -> bool {
 ///
 /// # Errors
 /// Those of the file system.
+// RENAME: copy_releases
 pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
     let Config {
         lua_dir,
@@ -49,14 +63,16 @@ pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
         ..
     } = config;
     let exposure = find_exposure(state_dir).or_else(|| find_exposure(lua_dir));
-    if let Some(exposure) = exposure.filter(|_| !config.ephemeral) {
+    if let Some(exposure) = exposure
+        && !config.ephemeral
+    {
         tracing::warn!(
             "{exposure}, so others can replace the agent's files; choose a state_dir that only root can change"
         );
     }
     let Some(former) = former_lua_dir
         .as_ref()
-        .filter(|former| !is_copy(lua_dir, former))
+        .filter(|former| !is_copy_of(lua_dir, former))
     else {
         return Ok(());
     };
@@ -64,9 +80,9 @@ pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
     for method in Method::NAMES {
         let plugins = Place::to_change(&former.join(method)).and_then(|place| place.entries());
         for plugin in plugins.unwrap_or_default() {
-            let slots = lua_dir.join(method).join(plugin.name());
+            let plugin_dir = lua_dir.join(method).join(plugin.name());
             for slot in plugin.entries().unwrap_or_default() {
-                copy_slot(&slot, &slots, staging)?;
+                copy_slot(&slot, &plugin_dir, staging)?;
             }
         }
         sync_directory(&lua_dir.join(method))?;
@@ -82,14 +98,15 @@ pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
     )
 }
 
-fn copy_slot(slot: &Place, slots: &Path, staging: &Path) -> io::Result<()> {
-    let target = slots.join(slot.name());
+/// Copies the directory of one release. It gets its final name only when it is complete.
+fn copy_slot(slot: &Place, plugin_dir: &Path, staging: &Path) -> io::Result<()> {
+    let target = plugin_dir.join(slot.name());
     if target.exists() || !slot.metadata()?.is_dir() {
         return Ok(());
     }
     let staging = tempfile::tempdir_in(staging)?;
     let copy = staging.path().join("slot");
     guarded::tree::copy(slot, &copy)?;
-    make_directories(slots)?;
+    make_directories(plugin_dir)?;
     rename("store.release", &copy, &target)
 }

@@ -1,7 +1,8 @@
 //! Limits the reloads with which the agent repairs a node by itself (I21).
 //!
-//! A *repair* loads the proven plugins again. Every reload can cost requests, and a cause that three of them did not cure needs a
-//! person.
+//! A *repair* reloads Kong with the plugins that it was proven to run before. Every reload can cost
+//! requests, so after three of them the agent stops and leaves the cause to a person. A new grant or
+//! five minutes without a fault reset the count.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::codes::Code;
@@ -11,7 +12,7 @@ use kctl_shared::time::Timestamp;
 use crate::action::Action;
 use crate::reconcile::{self, NodeObservation};
 
-const MOST_RELOADS: u64 = 3;
+const MAX_RELOADS: u64 = 3;
 /// A node is cured when it has needed no repair for this long. A fault may pause after each reload.
 const CURED_AFTER_MS: u64 = 5 * 60_000;
 
@@ -20,9 +21,9 @@ pub struct Repairs {
     /// Reloads since the node was last cured.
     reloads: u64,
     /// The gateway's count of reloads when the last repair began, until the next observation.
-    begun_at: Option<u64>,
-    faulty_at: Timestamp,
-    /// At the last observation.
+    reloads_before_repair: Option<u64>,
+    last_fault_at: Timestamp,
+    /// Whether Kong lacked its database at the last observation.
     lacked_database: bool,
     /// The newest grant of the spec. An operation and `kctl node reconcile` bring a newer one.
     grant: Option<Grant>,
@@ -36,24 +37,24 @@ impl Repairs {
             Action::Enact { wanted, .. } => wanted.listed == observed.proven.listed,
             _ => false,
         };
-        self.begun_at = is_repair.then_some(observed.kong.facts.reloads);
+        self.reloads_before_repair = is_repair.then_some(observed.kong.facts.reloads);
     }
 
-    /// Notes an observation. `unproven` says why its proof does not hold. Returns the reason if the node needs a repair, but may
+    /// Notes an observation. `proof_failure` says why its proof does not hold. Returns the reason if the node needs a repair, but may
     /// not be reloaded for it any more.
     pub fn observe(
         &mut self,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
-        unproven: Option<Failure>,
+        proof_failure: Option<Failure>,
         now: Timestamp,
     ) -> Option<Failure> {
         let facts = &observed.kong.facts;
         let reloads = self
-            .begun_at
+            .reloads_before_repair
             .take()
             .map_or(0, |before| facts.reloads.saturating_sub(before));
-        // A reload during which the database went away has not had its chance.
+        // A reload during which the database went away could not succeed, so it does not count.
         let lacks_database = observed
             .kong
             .trouble
@@ -65,27 +66,33 @@ impl Repairs {
         self.lacked_database = lacks_database;
 
         let grant = spec.and_then(|spec| spec.plugins.values().map(|plugin| plugin.grant).max());
-        let fault = spec.and_then(|spec| fault(spec, observed, unproven));
+        let fault = spec.and_then(|spec| describe_fault(spec, observed, proof_failure));
         if fault.is_some() {
-            self.faulty_at = now;
+            self.last_fault_at = now;
         }
-        if std::mem::replace(&mut self.grant, grant) != grant
-            || now.since(self.faulty_at) > CURED_AFTER_MS
-        {
+        let has_new_grant = self.grant != grant;
+        self.grant = grant;
+        if has_new_grant || now.since(self.last_fault_at) > CURED_AFTER_MS {
             self.reloads = 0;
         }
 
-        let fault =
-            fault.filter(|_| self.reloads >= MOST_RELOADS && facts.state == KongState::Running)?;
+        let fault = fault?;
+        if self.reloads < MAX_RELOADS || facts.state != KongState::Running {
+            return None;
+        }
         let message = format!(
-            "the agent stopped reloading Kong, because {MOST_RELOADS} reloads did not cure this: {fault}"
+            "the agent stopped reloading Kong, because {MAX_RELOADS} reloads did not cure this: {fault}"
         );
         Some(Failure::new(Code::REPAIR_STOPPED, message))
     }
 }
 
-/// What a repair would have to cure.
-fn fault(spec: &NodeSpec, observed: &NodeObservation, unproven: Option<Failure>) -> Option<String> {
+/// Describes why the node needs a repair; `None` if it needs none.
+fn describe_fault(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    proof_failure: Option<Failure>,
+) -> Option<String> {
     let plugin = spec
         .plugins
         .iter()
@@ -94,7 +101,7 @@ fn fault(spec: &NodeSpec, observed: &NodeObservation, unproven: Option<Failure>)
     if plugin.is_none() && !observed.rollback_due {
         return None;
     }
-    Some(match (unproven, plugin) {
+    Some(match (proof_failure, plugin) {
         (Some(failure), _) => failure.message,
         (None, Some(plugin)) if observed.tainted.contains(plugin) => {
             format!("something keeps changing the files of {plugin}")
@@ -127,10 +134,8 @@ mod tests {
     impl Node {
         /// A node that runs one plugin.
         fn new() -> Self {
-            let (plugin, release): (PluginName, _) = (
-                "hello".parse().unwrap(),
-                ReleaseRef::new("1.0.0", Digest::of(b"")),
-            );
+            let plugin: PluginName = "hello".parse().unwrap();
+            let release = ReleaseRef::new("1.0.0", Digest::of(b""));
             let mut attempts = Attempts::default();
             attempts.pass(
                 &plugin,
@@ -156,20 +161,19 @@ mod tests {
             }
         }
 
-        fn see(&mut self, proof_holds: bool) {
-            self.observed.proof_holds = proof_holds;
-            let unproven = (!proof_holds).then(|| Failure::new(Code::ADMIN_API_BROKEN, "500"));
+        fn observe(&mut self, proof_failure: Option<Failure>) {
+            self.observed.proof_holds = proof_failure.is_none();
             self.observed.repairs_stopped =
                 self.repairs
-                    .observe(Some(&self.spec), &self.observed, unproven, self.now);
+                    .observe(Some(&self.spec), &self.observed, proof_failure, self.now);
         }
 
         /// Loses its proof `times` times, `pause_ms` apart. Each repair takes `reloads`. Returns all reloads so far.
-        fn relapse(&mut self, times: usize, pause_ms: u64, reloads: u64) -> u64 {
+        fn fail_repeatedly(&mut self, times: usize, pause_ms: u64, reloads: u64) -> u64 {
             for _ in 0..times {
                 self.now = self.now.plus_ms(pause_ms);
-                self.see(true);
-                self.see(false);
+                self.observe(None);
+                self.observe(Some(Failure::new(Code::ADMIN_API_BROKEN, "500")));
                 for action in
                     reconcile::reconcile(&self.spec, &self.observed, &self.attempts, self.now)
                 {
@@ -184,32 +188,26 @@ mod tests {
     #[test]
     fn a_fault_that_returns_gets_three_reloads_for_each_grant() {
         let mut node = Node::new();
-        assert_eq!(node.relapse(100, 60_000, 1), 3);
-        assert!(
-            node.observed
-                .repairs_stopped
-                .as_ref()
-                .unwrap()
-                .message
-                .ends_with("cure this: 500")
-        );
+        assert_eq!(node.fail_repeatedly(100, 60_000, 1), 3);
+        let reason = node.observed.repairs_stopped.as_ref().unwrap();
+        assert!(reason.message.ends_with("cure this: 500"));
 
         node.spec
             .plugins
             .values_mut()
             .for_each(|plugin| plugin.grant.index += 1);
-        assert_eq!(node.relapse(100, 60_000, 1), 6);
+        assert_eq!(node.fail_repeatedly(100, 60_000, 1), 6);
     }
 
     #[test]
     fn rare_faults_are_always_repaired() {
-        assert_eq!(Node::new().relapse(10, CURED_AFTER_MS + 1, 1), 10);
+        assert_eq!(Node::new().fail_repeatedly(10, CURED_AFTER_MS + 1, 1), 10);
     }
 
     #[test]
     fn tries_without_a_reload_do_not_count() {
         let mut node = Node::new();
-        node.relapse(10, 1, 0);
-        assert_eq!(node.relapse(10, 1, 1), 3);
+        node.fail_repeatedly(10, 1, 0);
+        assert_eq!(node.fail_repeatedly(10, 1, 1), 3);
     }
 }

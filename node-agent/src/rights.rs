@@ -1,4 +1,5 @@
-//! Lets root do a piece of work, or run a program, with the rights of another user (I26).
+//! Lets root do a piece of work, or run a program, with the rights of another user. That is how
+//! Kong's commands run as the user of Kong's master (I26).
 //!
 //! A process that is not root cannot switch, and always acts as itself.
 
@@ -22,6 +23,7 @@ use tokio::process::Command;
 use crate::guarded;
 pub(crate) use accounts::find_group;
 
+/// The credentials against which the kernel checks a process's access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rights {
     pub user: u32,
@@ -42,6 +44,7 @@ impl Rights {
         }
     }
 
+    /// The effective user and group of this process.
     pub fn own() -> Self {
         Self::new(geteuid().as_raw(), getegid().as_raw())
     }
@@ -58,20 +61,19 @@ impl Rights {
         }
 
         // Any user has all capabilities in a user namespace of its own.
-        let shares_users =
-            || fs::read(format!("/proc/{pid}/uid_map")).ok() == fs::read("/proc/self/uid_map").ok();
+        let capabilities = match status.capamb {
+            Some(bits) if bits != 0 && shares_user_namespace(pid) => bits,
+            _ => 0,
+        };
         Some(Self {
             user: status.euid,
             group: status.egid,
             groups: status.groups.into_iter().collect(),
-            capabilities: status
-                .capamb
-                .filter(|bits| *bits != 0 && shares_users())
-                .unwrap_or(0),
+            capabilities,
         })
     }
 
-    /// Whether this process gives up root to act with them.
+    /// Whether this process has to give up root to act with these rights.
     pub fn drops_root(&self) -> bool {
         self.user != 0 && geteuid().is_root()
     }
@@ -79,13 +81,15 @@ impl Rights {
     /// Whether the owner and the mode of a directory let this user replace all of its entries.
     pub fn may_change(&self, directory: &Metadata) -> bool {
         let is_member = self.group == directory.gid() || self.groups.contains(&directory.gid());
-        let write = if is_member {
+        let write_bit = if is_member {
             libc::S_IWGRP
         } else {
             libc::S_IWOTH
         };
-        [0, directory.uid()].contains(&self.user)
-            || directory.mode() & (write | libc::S_ISVTX) == write
+        // In a sticky directory, other users can replace only their own entries.
+        let is_sticky = directory.mode() & libc::S_ISVTX != 0;
+        let may_write = directory.mode() & write_bit != 0 && !is_sticky;
+        self.user == 0 || self.user == directory.uid() || may_write
     }
 
     /// Does `work` with these rights, so the kernel checks each of its calls.
@@ -101,7 +105,7 @@ impl Rights {
             thread::set_thread_groups(&self.group_ids())?;
             thread::set_thread_res_gid(None, Gid::from_raw(self.group), None)?;
             thread::set_thread_res_uid(None, Uid::from_raw(self.user), None)?;
-            keep_only(self.capabilities)?;
+            restrict_capabilities(self.capabilities)?;
             work()
         };
         std::thread::scope(|scope| {
@@ -156,19 +160,20 @@ impl Rights {
         } = *self;
         let groups = self.group_ids();
         let directory = CString::new(directory.as_os_str().as_encoded_bytes()).unwrap_or_default();
-        let switch = move || {
+        let switch_user = move || {
             leave_terminal();
+            // The order matters: after the change of user, the groups can no longer be set.
             thread::set_keep_capabilities(true)?;
             thread::set_thread_groups(&groups)?;
             thread::set_thread_gid(Gid::from_raw(group))?;
             thread::set_thread_uid(Uid::from_raw(user))?;
-            for (_, capability) in keep_only(capabilities)?.iter_names() {
+            for (_, capability) in restrict_capabilities(capabilities)?.iter_names() {
                 thread::configure_capability_in_ambient_set(capability, true)?;
             }
             Ok(chdir(&directory).or_else(|_| chdir(c"/"))?)
         };
-        // SAFETY: `switch` only makes system calls. It allocates nothing and takes no lock.
-        unsafe { command.pre_exec(switch) };
+        // SAFETY: `switch_user` only makes system calls. It allocates nothing and takes no lock.
+        unsafe { command.pre_exec(switch_user) };
         command
     }
 
@@ -177,8 +182,12 @@ impl Rights {
     }
 }
 
-/// Leaves this thread those of `capabilities` that it has, and returns them.
-fn keep_only(capabilities: u64) -> io::Result<CapabilitySet> {
+fn shares_user_namespace(pid: i32) -> bool {
+    fs::read(format!("/proc/{pid}/uid_map")).ok() == fs::read("/proc/self/uid_map").ok()
+}
+
+/// Drops all capabilities of this thread except `capabilities`. Returns those that remain.
+fn restrict_capabilities(capabilities: u64) -> io::Result<CapabilitySet> {
     let kept =
         CapabilitySet::from_bits_retain(capabilities) & thread::capabilities(None)?.permitted;
     thread::set_capabilities(
@@ -192,7 +201,8 @@ fn keep_only(capabilities: u64) -> io::Result<CapabilitySet> {
     Ok(kept)
 }
 
-/// A program that shares root's terminal could type commands into root's shell.
+/// Gives up the controlling terminal. A program that shares root's terminal could type commands into
+/// root's shell.
 #[expect(unsafe_code, reason = "rustix has no call for this")]
 fn leave_terminal() {
     if let Ok(terminal) = rustix::fs::open(

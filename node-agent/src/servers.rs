@@ -1,4 +1,9 @@
-//! The plugin servers of releases in Go. The workers of each reload have their own (I23).
+//! The plugin servers of releases in Go.
+//!
+//! A plugin in Go is a separate process, which Kong's workers call over a Unix socket. Each reload
+//! gets a server that no older worker uses (I23). A small supervisor, the *keeper*, runs it. Kong
+//! runs the keeper as the server's *query command* before it forks workers, which starts the server.
+//! Each server has a directory, its *home*:
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
@@ -32,7 +37,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Architecture, DUMP, Failure};
 use serde::{Deserialize, Serialize};
 
-use crate::directory_lock::stays_locked;
+use crate::directory_lock::lock_with_timeout;
 use crate::durable::{make_directories, read_json, sync_directory};
 use crate::guarded;
 use crate::packages;
@@ -41,18 +46,19 @@ pub use clients::Clients;
 pub use control::START;
 pub use output::Exits;
 
-const HOMES: &str = "run";
-const RECORD: &str = "server.json";
-const VARIABLES: &str = "variables.json";
+const HOMES_DIR: &str = "run";
+const RECORD_FILE: &str = "server.json";
+const VARIABLES_FILE: &str = "variables.json";
 /// Hexadecimal digits of the digest that name the first home of a release.
-const ID: usize = 12;
-/// Further homes keep so many of them, and end with four random ones. So the socket's path does not grow.
-const RELEASE_IN_ID: usize = 8;
-/// Bytes of the path of a socket.
-const MAX_SOCKET: usize = 107;
+const ID_DIGITS: usize = 12;
+/// The names of further homes have this many digits of the digest, and then four random ones. So the
+/// socket's path does not grow.
+const SUCCESSOR_DIGEST_DIGITS: usize = 8;
+/// The kernel's limit for the path of a Unix socket.
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 /// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it ends.
 /// It closes its output, because an old worker that reads from it would stay for another ten seconds.
-const IDLE_START: &str = "sleep 86400 >/dev/null 2>&1";
+const IDLE_START_COMMAND: &str = "sleep 86400 >/dev/null 2>&1";
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -75,7 +81,7 @@ impl User {
 
     /// Whether it may connect to the socket of a server that runs as `other`.
     pub fn can_reach(&self, other: &Self) -> bool {
-        [0, other.id].contains(&self.id)
+        self.id == 0 || self.id == other.id
     }
 }
 
@@ -103,6 +109,7 @@ pub struct Server {
     pub plugin: PluginName,
     pub digest: Digest,
     lua_dir: PathBuf,
+    /// The name of its home.
     id: String,
 }
 
@@ -113,7 +120,7 @@ impl Server {
             plugin: plugin.clone(),
             digest,
             lua_dir: lua_dir.to_owned(),
-            id: digest.hex()[..ID].to_owned(),
+            id: digest.hex()[..ID_DIGITS].to_owned(),
         }
     }
 
@@ -123,7 +130,7 @@ impl Server {
         loop {
             let id = format!(
                 "{}{:04x}",
-                &self.digest.hex()[..RELEASE_IN_ID],
+                &self.digest.hex()[..SUCCESSOR_DIGEST_DIGITS],
                 rand::random::<u16>()
             );
             let successor = Self { id, ..self.clone() };
@@ -141,14 +148,17 @@ impl Server {
         };
         let is_of_release = match Self::at(home) {
             Some(found) => found == sibling,
-            None => sibling.id.starts_with(&self.digest.hex()[..RELEASE_IN_ID]),
+            None => sibling
+                .id
+                .starts_with(&self.digest.hex()[..SUCCESSOR_DIGEST_DIGITS]),
         };
         (is_of_release && sibling.home() == home).then_some(sibling)
     }
 
     /// The server that is set up in `home`.
+    // RENAME: load
     pub fn at(home: &Path) -> Option<Self> {
-        let Record { plugin, digest, .. } = read_json(&home.join(RECORD))?;
+        let Record { plugin, digest, .. } = read_json(&home.join(RECORD_FILE))?;
         let lua_dir = home.parent()?.parent()?.to_owned();
         Some(Self {
             plugin,
@@ -178,7 +188,7 @@ impl Server {
 
     /// The homes in a Lua directory, including unfinished ones.
     pub fn homes(lua_dir: &Path) -> Vec<PathBuf> {
-        fs::read_dir(lua_dir.join(HOMES))
+        fs::read_dir(lua_dir.join(HOMES_DIR))
             .into_iter()
             .flatten()
             .flatten()
@@ -187,11 +197,11 @@ impl Server {
     }
 
     pub fn home(&self) -> PathBuf {
-        self.lua_dir.join(HOMES).join(&self.id)
+        self.lua_dir.join(HOMES_DIR).join(&self.id)
     }
 
     /// The directory that the server and its keeper may write.
-    fn work(&self) -> PathBuf {
+    fn work_dir(&self) -> PathBuf {
         self.home().join("s")
     }
 
@@ -204,7 +214,7 @@ impl Server {
         packages::stored_dir(&self.lua_dir, &self.plugin, self.digest)
     }
 
-    /// The one for this machine, which the release may lack.
+    /// The executable for this machine's architecture, which the release may lack.
     pub fn executable(&self) -> PathBuf {
         self.files().join(Architecture::executable_for(
             Architecture::own_name(),
@@ -213,50 +223,51 @@ impl Server {
     }
 
     fn socket(&self) -> PathBuf {
-        self.work().join(format!("{}.socket", self.plugin))
+        self.work_dir().join(format!("{}.socket", self.plugin))
     }
 
-    /// When it made its present socket.
+    /// When the server created its present socket.
     pub fn listens_since(&self) -> Option<SystemTime> {
         fs::symlink_metadata(self.socket()).ok()?.modified().ok()
     }
 
-    /// `None` until it is set up, and on a control plane.
+    /// The user that the server runs as. `None` until it is set up, and on a control plane.
     pub fn user(&self) -> Option<User> {
-        let file = guarded::open(&self.home().join(RECORD)).ok()?;
-        let named = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
+        let file = guarded::open(&self.home().join(RECORD_FILE)).ok()?;
+        let recorded_user = serde_json::from_reader::<_, Record>(io::BufReader::new(&file))
             .ok()?
             .user?;
-        // Only root can ask root for any user and groups.
+        // Root trusts the record only if root wrote it. Otherwise its author could name any user, so
+        // the server runs as that author.
         let author = file.metadata().ok()?;
         if Rights::new(author.uid(), author.gid()).drops_root() {
             return Some(Rights::of_owner((author.uid(), author.gid())).into());
         }
-        Some(named)
+        Some(recorded_user)
     }
 
     pub fn variables(&self) -> Variables {
-        read_json(&self.home().join(VARIABLES)).unwrap_or_default()
+        read_json(&self.home().join(VARIABLES_FILE)).unwrap_or_default()
     }
 
     fn prefix(&self) -> Option<PathBuf> {
-        read_json::<Record>(&self.home().join(RECORD))?.prefix
+        read_json::<Record>(&self.home().join(RECORD_FILE))?.prefix
     }
 
     /// Tells other processes that a successor is being set up, until the file is dropped. Other users cannot open that file.
     pub fn lock_for_renewal(&self) -> Option<File> {
-        guarded::open(&self.home().join(VARIABLES))
+        guarded::open(&self.home().join(VARIABLES_FILE))
             .ok()
-            .filter(|file| !stays_locked(file))
+            .filter(lock_with_timeout)
     }
 
     pub fn is_being_renewed(&self) -> bool {
-        is_locked(&self.home().join(VARIABLES))
+        is_locked(&self.home().join(VARIABLES_FILE))
     }
 
     pub fn is_set_up(&self) -> bool {
         self.keeper().is_file()
-            && self.work().is_dir()
+            && self.work_dir().is_dir()
             && Self::at(&self.home()).as_ref() == Some(self)
     }
 
@@ -264,25 +275,29 @@ impl Server {
     pub fn settings(&self, kong: KongVersion) -> ServerSettings {
         ServerSettings {
             socket: self.socket().display().to_string(),
-            query: format!("{} {}", quoted(&self.keeper()), keeper::QUERY),
-            start: needs_start_command(kong).then(|| IDLE_START.into()),
+            query: format!("{} {}", shell_quote(&self.keeper()), keeper::QUERY),
+            start: needs_start_command(kong).then(|| IDLE_START_COMMAND.into()),
         }
     }
 
-    /// Whether Kong reaches it with `found`. A start command that an older Kong needed does no harm.
+    /// Whether Kong reaches this server with the settings `found`. A start command that an older Kong
+    /// needed does no harm.
+    // RENAME: matches_settings
     pub fn fits(&self, found: &ServerSettings, kong: KongVersion) -> bool {
         let needed = self.settings(kong);
-        *found == needed
-            || *found
-                == ServerSettings {
-                    start: Some(IDLE_START.into()),
-                    ..needed
-                }
+        if *found == needed {
+            return true;
+        }
+        let with_start_command = ServerSettings {
+            start: Some(IDLE_START_COMMAND.into()),
+            ..needed
+        };
+        *found == with_start_command
     }
 
     /// A query command that starts no server.
     pub fn passive_query(&self) -> String {
-        format!("cat {}", quoted(&self.files().join(DUMP)))
+        format!("cat {}", shell_quote(&self.files().join(DUMP)))
     }
 
     /// Makes the home, or brings it up to date, durably. A running server gets other variables at its next start.
@@ -295,9 +310,18 @@ impl Server {
         variables: &Variables,
         prefix: &Path,
     ) -> Result<(), Failure> {
-        let home = self.home();
-        let socket = self.socket();
-        if user.is_some() && !self.executable().is_file() && self.files().join(DUMP).is_file() {
+        if user.is_some() {
+            self.ensure_can_run()?;
+        }
+        if self.is_set_up() && self.user().as_ref() == user && self.variables() == *variables {
+            return Ok(());
+        }
+        self.write_home(user, variables, prefix)
+            .map_err(|error| packages::failed("cannot set up", &self.home(), &error))
+    }
+
+    fn ensure_can_run(&self) -> Result<(), Failure> {
+        if !self.executable().is_file() && self.files().join(DUMP).is_file() {
             let message = format!(
                 "this release of {} has no executable for {}",
                 self.plugin,
@@ -305,57 +329,69 @@ impl Server {
             );
             return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
         }
-        if user.is_some() && socket.as_os_str().len() > MAX_SOCKET {
+        let socket = self.socket();
+        if socket.as_os_str().len() > MAX_SOCKET_PATH_BYTES {
             let message = format!(
-                "the socket {} would have more than {MAX_SOCKET} bytes; shorten lua_dir or the plugin's name",
+                "the socket {} would have more than {MAX_SOCKET_PATH_BYTES} bytes; shorten lua_dir or the plugin's name",
                 socket.display()
             );
             return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
         }
-        if self.is_set_up() && self.user().as_ref() == user && self.variables() == *variables {
-            return Ok(());
-        }
+        Ok(())
+    }
 
-        let owner = user.filter(|_| rustix::process::geteuid().is_root());
+    fn write_home(
+        &self,
+        user: Option<&User>,
+        variables: &Variables,
+        prefix: &Path,
+    ) -> io::Result<()> {
+        let home = self.home();
+        // Only root can give files to another user.
+        let owner = if rustix::process::geteuid().is_root() {
+            user
+        } else {
+            None
+        };
         let record = Record {
             plugin: self.plugin.clone(),
             digest: self.digest,
             user: user.cloned(),
             prefix: Some(prefix.to_owned()),
         };
-        let write = || -> io::Result<()> {
-            make_directories(&home)?;
-            if self.user().map(|user| user.id) != user.map(|user| user.id) && self.work().exists() {
-                self.stop();
-                fs::remove_dir_all(self.work())?;
-            }
-            make_directories(&self.work())?;
-            fs::set_permissions(self.work(), Permissions::from_mode(0o700))?;
-            chown(
-                self.work(),
-                owner.map(|user| user.id),
-                owner.map(|user| user.group),
-            )?;
 
-            if !self.keeper().is_file() {
-                self.place_keeper()?;
-            }
-            replace(&home.join(VARIABLES), 0o400, |file| {
-                fchown(&*file, owner.map(|user| user.id), None)?;
-                file.write_all(&serde_json::to_vec(variables)?)
-            })?;
-            replace(&home.join(RECORD), 0o644, |file| {
-                file.write_all(&serde_json::to_vec(&record)?)
-            })?;
-            home.ancestors()
-                .skip(1)
-                .take(2)
-                .try_for_each(sync_directory)
-        };
-        write().map_err(|error| packages::failed("cannot set up", &home, &error))
+        make_directories(&home)?;
+        let has_other_user = self.user().map(|user| user.id) != user.map(|user| user.id);
+        if has_other_user && self.work_dir().exists() {
+            self.stop();
+            fs::remove_dir_all(self.work_dir())?;
+        }
+        make_directories(&self.work_dir())?;
+        fs::set_permissions(self.work_dir(), Permissions::from_mode(0o700))?;
+        chown(
+            self.work_dir(),
+            owner.map(|user| user.id),
+            owner.map(|user| user.group),
+        )?;
+
+        if !self.keeper().is_file() {
+            self.place_keeper()?;
+        }
+        replace(&home.join(VARIABLES_FILE), 0o400, |file| {
+            fchown(&*file, owner.map(|user| user.id), None)?;
+            file.write_all(&serde_json::to_vec(variables)?)
+        })?;
+        replace(&home.join(RECORD_FILE), 0o644, |file| {
+            file.write_all(&serde_json::to_vec(&record)?)
+        })?;
+
+        // The home and the directory of all homes may be new.
+        sync_directory(&self.lua_dir.join(HOMES_DIR))?;
+        sync_directory(&self.lua_dir)
     }
 }
 
+/// Whether this version of Kong ignores a plugin server that has no start command.
 pub fn needs_start_command(kong: KongVersion) -> bool {
     ((3, 1)..=(3, 4)).contains(&kong.line())
 }
@@ -365,7 +401,9 @@ pub fn needs_start_command(kong: KongVersion) -> bool {
 /// # Errors
 /// `PLACING_FAILED`.
 pub fn remove(home: &Path) -> Result<(), Failure> {
-    Server::at(home).inspect(Server::stop);
+    if let Some(server) = Server::at(home) {
+        server.stop();
+    }
     fs::remove_dir_all(home).map_err(|error| packages::failed("cannot delete", home, &error))?;
     let _others_remain = home.parent().map(fs::remove_dir);
     Ok(())
@@ -376,7 +414,7 @@ fn is_locked(path: &Path) -> bool {
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// The umask does not apply.
+/// Replaces a file atomically. It gets `mode` whatever the umask is.
 fn replace(
     path: &Path,
     mode: u32,
@@ -388,7 +426,7 @@ fn replace(
     })
 }
 
-fn quoted(path: &Path) -> String {
+fn shell_quote(path: &Path) -> String {
     shlex::try_quote(&path.to_string_lossy())
         .unwrap_or_default()
         .into_owned()

@@ -11,6 +11,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::PluginSpec;
 use serde::{Deserialize, Serialize};
 
+/// Each plugin that was taken over, with the operation that did it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeovers(BTreeMap<PluginName, OperationId>);
 
@@ -19,11 +20,14 @@ impl Takeovers {
         self.0.is_empty()
     }
 
-    /// Notes that the agent is about to change the plugin for `spec`. `was_theirs`: others listed it, and it is not managed yet.
-    pub fn changing(&mut self, plugin: &PluginName, spec: &PluginSpec, was_theirs: bool) {
-        if was_theirs && spec.enabled.is_some() && !spec.operation.is_empty() {
+    /// Notes that the agent is about to change the plugin for `spec`. `is_takeover` is true if others
+    /// have listed the plugin, and the agent did not manage it until now.
+    // RENAME: record_change
+    pub fn changing(&mut self, plugin: &PluginName, spec: &PluginSpec, is_takeover: bool) {
+        if is_takeover && spec.enabled.is_some() && !spec.operation.is_empty() {
             self.0.insert(plugin.clone(), spec.operation.clone());
         } else if self.0.get(plugin) != Some(&spec.operation) {
+            // Another operation changes the plugin, so the takeover can no longer be rolled back.
             self.0.remove(plugin);
         }
     }

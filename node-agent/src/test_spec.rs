@@ -8,6 +8,7 @@ pub fn empty() -> NodeSpec {
     NodeSpec::empty("n1".parse().unwrap(), 1, 1)
 }
 
+/// The first spec of a node, with one enabled plugin.
 pub fn enabling(plugin: &PluginName, release: &ReleaseRef) -> NodeSpec {
     let enabled = PluginSpec {
         enabled: Some(release.clone()),

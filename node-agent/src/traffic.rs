@@ -1,7 +1,12 @@
-//! Measures what the clients of the node's Kong get, and reports it.
+//! Measures how the node's Kong treats its clients, so that the leader can tell whether a release
+//! does harm. The agent only counts; the leader judges.
 //!
-//! [`Monitor`] samples beside the agent's loop, so it also reports while the agent waits for a Kong that a release has made
-//! slow. The loop tells it what Kong runs. Its submodules are pure.
+//! [`Monitor`] takes *samples* of Kong's logs and reads its gauges. It runs beside the agent's loop,
+//! so it also reports while the agent waits for a Kong that a release has made slow. On each *turn*,
+//! the loop tells it which releases Kong runs. A newly proven release gets a *watch*: its requests
+//! and errors are counted separately, and its *probes* (test requests) are sent.
+//!
+//! This file does the I/O. The submodules are pure.
 
 mod activity;
 mod recorder;
@@ -27,65 +32,87 @@ use recorder::Recorder;
 
 /// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
 const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
+/// How many readings of the gauges are taken in quick succession at the start.
 const FIRST_READINGS: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Monitor {
     recorder: Mutex<Recorder>,
     /// Ends the pauses between samples when a change begins.
-    changed: Notify,
+    change_began: Notify,
     /// Held from taking a sample until it is recorded, so that samples keep their order.
-    sampling: tokio::sync::Mutex<()>,
+    sampling_lock: tokio::sync::Mutex<()>,
 }
 
-/// The pauses between two samples of the logs, and between two readings of Kong's gauges.
-fn pauses(pace: Pace) -> (Duration, Duration) {
-    let (logs, gauges) = match pace {
-        Pace::Idle => (1_000, 1_000),
-        Pace::Busy => (500, 1_000),
-        Pace::Compared => (500, 500),
-        Pace::ChangedIdle => (100, 1_000),
-        Pace::Changed => (100, 250),
-    };
-    (Duration::from_millis(logs), Duration::from_millis(gauges))
+/// The pause between two samples of the logs.
+fn sample_interval(pace: Pace) -> Duration {
+    Duration::from_millis(match pace {
+        Pace::Idle => 1_000,
+        Pace::Busy | Pace::Compared => 500,
+        Pace::ChangedIdle | Pace::Changed => 100,
+    })
+}
+
+/// The pause between two readings of Kong's gauges.
+fn gauge_interval(pace: Pace) -> Duration {
+    Duration::from_millis(match pace {
+        Pace::Idle | Pace::Busy | Pace::ChangedIdle => 1_000,
+        Pace::Compared => 500,
+        Pace::Changed => 250,
+    })
 }
 
 impl Monitor {
     /// Samples, and puts each report that is due into `status`. Runs until it is dropped.
     pub async fn run(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
-        let pace = || self.recorder.lock().pace(Timestamp::now());
-        let sampling = async {
-            loop {
-                let _elapsed = timeout(pauses(pace()).0, self.changed.notified()).await;
-                // Until the first turn, nobody knows whose errors they are.
-                let has_turned = self.recorder.lock().report().is_some();
-                if has_turned && self.sample(gateway).await {
-                    status.send_modify(|status| self.add_to(status));
-                }
-            }
-        };
-        let reading = async {
-            // A change may follow the start at once, and Kong's logs have no latency to compare it with.
-            for _ in 0..FIRST_READINGS {
-                gateway.read_gauges(pace()).await;
-                sleep(pauses(Pace::Changed).1).await;
-            }
-            loop {
-                gateway.read_gauges(pace()).await;
-                let _elapsed = timeout(pauses(pace()).1, self.changed.notified()).await;
-            }
-        };
-        join(sampling, reading).await;
+        join(
+            self.keep_sampling(gateway, status),
+            self.keep_reading_gauges(gateway),
+        )
+        .await;
     }
 
-    /// Call it after each observation, before the status is published: a new proof is reported with its watch.
-    pub async fn turn(
+    async fn keep_sampling(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
+        loop {
+            self.pause(sample_interval(self.pace())).await;
+            // Until the loop's first turn, it is unknown which releases the errors belong to.
+            let has_had_turn = self.recorder.lock().report().is_some();
+            if has_had_turn && self.record_sample(gateway).await {
+                status.send_modify(|status| self.add_to(status));
+            }
+        }
+    }
+
+    async fn keep_reading_gauges(&self, gateway: &dyn Traffic) {
+        // A change may follow the start at once, and Kong's logs have no latency to compare it with.
+        for _ in 0..FIRST_READINGS {
+            gateway.read_gauges(self.pace()).await;
+            sleep(gauge_interval(Pace::Changed)).await;
+        }
+        loop {
+            gateway.read_gauges(self.pace()).await;
+            self.pause(gauge_interval(self.pace())).await;
+        }
+    }
+
+    fn pace(&self) -> Pace {
+        self.recorder.lock().pace(Timestamp::now())
+    }
+
+    /// Sleeps for `interval`, or until a change begins.
+    async fn pause(&self, interval: Duration) {
+        let _elapsed = timeout(interval, self.change_began.notified()).await;
+    }
+
+    /// Takes the observation of a turn, starts the watches that are due, and sends their probes. Call
+    /// it before the status is published, so that a new proof is reported together with its watch.
+    pub async fn on_turn(
         &self,
         gateway: &dyn Traffic,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let in_order = self.sampling.lock().await;
+        let sampling_guard = self.sampling_lock.lock().await;
         let needs_sample = self.recorder.lock().needs_sample();
         let sample = if needs_sample {
             self.take_sample(gateway).await
@@ -93,27 +120,34 @@ impl Monitor {
             None
         };
         self.note_outage(gateway);
-        let begun = self
+        let new_watches = self
             .recorder
             .lock()
-            .turn(spec, observed, sample, Timestamp::now());
-        drop(in_order);
+            .on_turn(spec, observed, sample, Timestamp::now());
+        drop(sampling_guard);
 
-        if !begun.is_empty() {
-            self.changed.notify_waiters();
+        if !new_watches.is_empty() {
+            self.change_began.notify_waiters();
         }
-        for (plugin, probes) in begun.into_iter().filter(|(_, probes)| !probes.is_empty()) {
+        for (plugin, probes) in new_watches
+            .into_iter()
+            .filter(|(_, probes)| !probes.is_empty())
+        {
             self.probe(gateway, plugin, probes).await;
         }
         self.recorder.lock().update_report(Timestamp::now());
     }
 
     /// Kong is about to load these releases.
-    pub fn reloading(&self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
+    pub fn announce_reload(
+        &self,
+        releases: &BTreeMap<PluginName, ReleaseRef>,
+        spec: Option<&NodeSpec>,
+    ) {
         self.recorder
             .lock()
-            .reloading(releases, spec, Timestamp::now());
-        self.changed.notify_waiters();
+            .announce_reload(releases, spec, Timestamp::now());
+        self.change_began.notify_waiters();
     }
 
     /// Adds the report. It also tells of an outage of the database, which may begin and end while the agent's loop is busy.
@@ -128,24 +162,25 @@ impl Monitor {
             .extend(recorder.reported_outage().cloned());
     }
 
-    /// Returns whether the report changed.
-    async fn sample(&self, gateway: &dyn Traffic) -> bool {
-        let _in_order = self.sampling.lock().await;
+    /// Takes and records a sample. Returns whether the report changed.
+    async fn record_sample(&self, gateway: &dyn Traffic) -> bool {
+        let _sampling_guard = self.sampling_lock.lock().await;
         let sample = self.take_sample(gateway).await;
         self.note_outage(gateway);
 
         let mut recorder = self.recorder.lock();
         let now = Timestamp::now();
-        sample
-            .into_iter()
-            .for_each(|sample| recorder.record(sample, now));
+        if let Some(sample) = sample {
+            recorder.record(sample, now);
+        }
         recorder.update_report(now)
     }
 
-    /// Plugins throw errors as soon as the database is gone, and one error fails a change. So Kong is asked before any is counted.
+    /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as soon
+    /// as the database is gone, and one error fails a change. So an outage must be known first.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
         let sample = gateway.traffic()?;
-        let is_watched = self.recorder.lock().pace(Timestamp::now()) >= Pace::Compared;
+        let is_watched = self.pace() >= Pace::Compared;
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
         if (!sample.errors.is_empty() || (is_watched && has_own_5xx))
             && gateway.database_outage().is_none()
@@ -161,20 +196,22 @@ impl Monitor {
             .note_outage(gateway.database_outage(), Timestamp::now());
     }
 
+    /// Sends the probes of a watch, and records their answers.
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
         self.recorder.lock().uncounted_probes = probes.len() as u64;
         let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
-        // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
+        // Wait until the access log has the probes: Kong runs the plugins' log phase between its
+        // answer and that line. A failed probe is reported at once.
         let deadline = Instant::now() + PROBE_COUNT_LIMIT;
         let has_failed = answers.iter().any(Result::is_err);
         if has_failed {
             gateway.check_database().await;
         }
         while !answers.is_empty() {
-            sleep(pauses(Pace::Changed).0).await;
-            self.sample(gateway).await;
+            sleep(sample_interval(Pace::Changed)).await;
+            self.record_sample(gateway).await;
             if self.recorder.lock().uncounted_probes == 0
                 || has_failed
                 || Instant::now() >= deadline
@@ -182,6 +219,6 @@ impl Monitor {
                 break;
             }
         }
-        self.recorder.lock().probed(plugin, answers);
+        self.recorder.lock().record_probe_answers(plugin, answers);
     }
 }

@@ -14,28 +14,29 @@ use crate::hooks::{Hook, Hooks};
 use crate::reconcile::DrainState;
 
 /// Pause before a failed hook runs again.
-const REST: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The configured hooks for the load balancer, and their last failure.
 #[derive(Debug, Default)]
 pub struct Balancer {
     hooks: Option<Hooks>,
-    failed: Option<(Instant, Failure)>,
+    /// The failure of the last hook that ran, with its time.
+    last_failure: Option<(Instant, Failure)>,
 }
 
 impl Balancer {
     pub fn new(hooks: Option<Hooks>) -> Self {
         Self {
             hooks,
-            failed: None,
+            last_failure: None,
         }
     }
 
-    /// The last failure, while the hook pauses.
+    /// The last failure, until the hook may run again.
     pub(super) fn failure(&self) -> Option<Failure> {
-        self.failed
+        self.last_failure
             .as_ref()
-            .filter(|(at, _)| at.elapsed() < REST)
+            .filter(|(at, _)| at.elapsed() < RETRY_PAUSE)
             .map(|(_, failure)| failure.clone())
     }
 
@@ -43,20 +44,22 @@ impl Balancer {
         let Some(hooks) = &self.hooks else {
             return Ok(());
         };
-        let ran = hooks.run(hook, node).await;
-        self.failed = ran.clone().err().map(|failure| {
+        let outcome = hooks.run(hook, node).await;
+        self.last_failure = outcome.clone().err().map(|failure| {
             tracing::warn!(%failure, "hook failed");
             (Instant::now(), failure)
         });
-        ran
+        outcome
     }
 }
 
 impl Agent {
     /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their reload.
     pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
-        self.ledger
-            .update("ledger.draining", |r| r.traffic = DrainState::Unsure);
+        // Write this first: after a crash during the hook, the node may be in either state.
+        self.ledger.update("ledger.draining", |record| {
+            record.traffic = DrainState::Unsure
+        });
         match self
             .balancer
             .run(Hook::Drain, self.ledger.record().node.as_ref())
@@ -64,22 +67,19 @@ impl Agent {
         {
             Ok(()) => self
                 .ledger
-                .update("ledger.drained", |r| r.traffic = DrainState::Out),
-            Err(failure) => self.hold(plugins, &failure),
+                .update("ledger.drained", |record| record.traffic = DrainState::Out),
+            Err(failure) => self.retry_all_later(plugins, &failure),
         }
     }
 
     pub(super) async fn undrain(&mut self) {
-        self.ledger
-            .update("ledger.undraining", |r| r.traffic = DrainState::Unsure);
-        if self
-            .balancer
-            .run(Hook::Undrain, self.ledger.record().node.as_ref())
-            .await
-            .is_ok()
-        {
+        self.ledger.update("ledger.undraining", |record| {
+            record.traffic = DrainState::Unsure
+        });
+        let node = self.ledger.record().node.as_ref();
+        if self.balancer.run(Hook::Undrain, node).await.is_ok() {
             self.ledger
-                .update("ledger.undrained", |r| r.traffic = DrainState::In);
+                .update("ledger.undrained", |record| record.traffic = DrainState::In);
         }
     }
 }

@@ -1,4 +1,11 @@
-//! Changes the list of plugins: verifies and links the files, lets the gateway change Kong, and records the outcome.
+//! Executes the actions that change Kong's list of plugins.
+//!
+//! - `enact` changes a running Kong.
+//! - `arrange` changes what a stopped Kong loads at its next start.
+//! - `roll_back` restores the *proven* list: the last one that Kong was seen to run.
+//!
+//! A change has three steps: verify and link the files, let the gateway change Kong, and record the
+//! outcome in the ledger.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,17 +20,18 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Agent, IDLE, may_pass, send};
+use super::{Agent, IDLE_INTERVAL, is_transient, send_if_changed};
 use crate::gateway::{EnactError, Intent, WantedPlugins};
 use crate::ledger::LedgerState;
 use crate::packages::Links;
 use crate::reconcile::{NodeObservation, purpose};
 use crate::status;
 
-/// A proof may take so long, even if its change is no longer wanted.
-const PROOF_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a proof may go on although its change is no longer wanted.
+const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 impl Agent {
+    /// Makes the running Kong load `wanted`, which changes `plugins`.
     pub(super) async fn enact(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -31,18 +39,18 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let wanted = match self.place(wanted, spec, observed).await {
+        let wanted = match self.place_files(wanted, spec, observed).await {
             Ok(wanted) => wanted,
-            Err(error) => return self.failed(plugins, error),
+            Err(error) => return self.record_error(plugins, error),
         };
 
         // Record ownership before kong.conf changes.
         // After a crash, the agent would otherwise take the plugin for a user's.
-        self.ledger.update("ledger.managed", |r| {
-            plugins
-                .keys()
-                .for_each(|plugin| manage(r, plugin, spec, observed));
-            r.last_reload = Some(Timestamp::now());
+        self.ledger.update("ledger.managed", |record| {
+            for plugin in plugins.keys() {
+                record_ownership(record, plugin, spec, observed);
+            }
+            record.last_reload = Some(Timestamp::now());
         });
 
         // Read the rollback target only now: placing the files may have moved it to another link directory.
@@ -53,31 +61,21 @@ impl Agent {
 
         // A shared tree holds one release of a plugin, so a failure has to restore the former one there.
         if outcome.is_err() {
-            self.deploy_again(&before).await;
+            self.restore_shared_trees(&before).await;
         }
 
         match outcome {
-            Ok(()) => self.ledger.update("ledger.proven", |r| {
-                r.proven = wanted;
-                r.next_start.confirm();
-                r.tainted.retain(|p| !plugins.contains_key(p));
-                for plugin in plugins.keys() {
-                    if spec_of(spec, plugin)
-                        .is_some_and(|spec| r.takeovers.gives_back(plugin, spec))
-                    {
-                        r.managed.remove(plugin);
-                    }
-                }
-                plugins
-                    .iter()
-                    .for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
+            Ok(()) => self.ledger.update("ledger.proven", |record| {
+                record_proof(record, plugins, wanted, spec)
             }),
-            Err(error) => self.failed(plugins, error),
+            Err(error) => self.record_error(plugins, error),
         }
     }
 
-    /// Lets the gateway change Kong, and reports its steps. It gives up a proof that takes long once a newer spec takes the
-    /// change back: the release may keep Kong from answering.
+    /// Lets the gateway change Kong, and publishes each of its steps.
+    ///
+    /// The last step, the *proof*, checks that Kong runs `wanted`. It can take long if the release keeps
+    /// Kong from answering. So once a newer spec reverts the change, the proof is cut short.
     async fn change_kong(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -89,52 +87,54 @@ impl Agent {
         let record = self.ledger.record();
         let entities = self.entities.borrow().clone();
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
-        let rolls_back = AtomicBool::new(false);
-        let proving = watch::Sender::new(None);
-        let progress = |word: StepWord| {
-            match word {
-                StepWord::RollingBack => rolls_back.store(true, Ordering::Relaxed),
-                StepWord::Reloading if rolls_back.load(Ordering::Relaxed) => {
-                    self.monitor.reloading(&before.listed, None)
+        let is_rolling_back = AtomicBool::new(false);
+        let proof_start = watch::Sender::new(None);
+        let progress = |step: StepWord| {
+            match step {
+                // The traffic monitor has to know which releases each reload loads.
+                StepWord::RollingBack => is_rolling_back.store(true, Ordering::Relaxed),
+                StepWord::Reloading if is_rolling_back.load(Ordering::Relaxed) => {
+                    self.monitor.announce_reload(&before.listed, None)
                 }
-                StepWord::Reloading => self.monitor.reloading(&wanted.listed, spec),
-                StepWord::Proving => drop(proving.send_replace(Some(Instant::now()))),
+                StepWord::Reloading => self.monitor.announce_reload(&wanted.listed, spec),
+                StepWord::Proving => drop(proof_start.send_replace(Some(Instant::now()))),
                 _ => {}
             }
             let mut status =
-                status::compose(spec, observed, &record.attempts, Some((&names, word)));
+                status::compose(spec, observed, &record.attempts, Some((&names, step)));
             status.task = entities.clone();
             self.monitor.add_to(&mut status);
-            send(&self.status, status);
+            send_if_changed(&self.status, status);
         };
 
-        let takes_back = |newer: &NodeSpec| {
-            let differs = |plugin| {
-                newer
-                    .plugins
-                    .get(plugin)
-                    .is_some_and(|p| p.enabled.as_ref() != wanted.listed.get(plugin))
-            };
-            record.admits(newer) == Ok(true) && plugins.keys().any(differs)
-        };
-        let mut arrived = Vec::new();
-        let giving_up = async {
-            while !arrived.last().is_some_and(takes_back) {
-                arrived.push(self.specs.recv().await?);
+        // This future runs beside the change and never yields a result: it can only ask the
+        // gateway to stop waiting. The change itself must not be dropped halfway.
+        let mut newer_specs = Vec::new();
+        let give_up_if_reverted = async {
+            loop {
+                let newer_spec = self.specs.recv().await?;
+                let is_reverted = reverts_change(&newer_spec, record, plugins, wanted);
+                newer_specs.push(newer_spec);
+                if is_reverted {
+                    break;
+                }
             }
-            let began = (*proving.subscribe().wait_for(Option::is_some).await.ok()?)?;
-            tokio::time::sleep_until(began + PROOF_PATIENCE).await;
+            let mut receiver = proof_start.subscribe();
+            let started_at = *receiver.wait_for(Option::is_some).await.ok()?;
+            tokio::time::sleep_until(started_at? + PROOF_GRACE_PERIOD).await;
             self.gateway.give_up_proof();
             None::<Infallible>
         };
-        let intent = intent(plugins, spec);
+        let intent = build_intent(plugins, spec);
         let outcome = tokio::select! {
             biased;
             outcome = self.gateway.enact(wanted, before, &intent, &progress) => outcome,
-            Some(never) = giving_up => match never {},
+            Some(never) = give_up_if_reverted => match never {},
         };
 
-        arrived.into_iter().for_each(|spec| self.accept(spec));
+        for spec in newer_specs {
+            self.accept(spec);
+        }
         outcome
     }
 
@@ -147,37 +147,38 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let wanted = match self.place(wanted, spec, observed).await {
+        let wanted = match self.place_files(wanted, spec, observed).await {
             Ok(wanted) => wanted,
-            Err(error) => return self.failed(&[(plugin.clone(), grant)].into(), error),
+            Err(error) => return self.record_error(&[(plugin.clone(), grant)].into(), error),
         };
-        self.ledger
-            .update("ledger.managed", |r| manage(r, plugin, spec, observed));
+        self.ledger.update("ledger.managed", |record| {
+            record_ownership(record, plugin, spec, observed)
+        });
 
-        let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await else {
-            return self.ledger.update("ledger.arranged", |r| {
-                r.next_start
-                    .arranged(plugin, grant, &wanted, &mut r.attempts);
-                if let Some(spec) = spec {
-                    r.next_start
-                        .arranged_changes(spec, &r.proven, &wanted, &mut r.attempts);
-                }
-                r.proven = wanted;
-                // The fix replaces what a rollback would have restored.
-                r.rollback_due = false;
-            });
-        };
-
-        self.deploy_again(&observed.proven).await;
-        if may_pass(&failure) || failure.code == Code::KONG_RUNNING {
-            self.wait(plugin, grant, failure);
-        } else {
-            self.fail(plugin, grant, failure);
+        if let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await {
+            self.restore_shared_trees(&observed.proven).await;
+            if is_transient(&failure) || failure.code == Code::KONG_RUNNING {
+                self.retry_later(plugin, grant, failure);
+            } else {
+                self.fail(plugin, grant, failure);
+            }
+            return;
         }
+
+        self.ledger.update("ledger.arranged", |record| {
+            let next_start = &mut record.next_start;
+            next_start.arranged(plugin, grant, &wanted, &mut record.attempts);
+            if let Some(spec) = spec {
+                next_start.arranged_changes(spec, &record.proven, &wanted, &mut record.attempts);
+            }
+            record.proven = wanted;
+            // The fix replaces what a rollback would have restored.
+            record.rollback_due = false;
+        });
     }
 
     /// Puts the files of `wanted` where Kong can load them. Returns it with its link directory.
-    async fn place(
+    async fn place_files(
         &mut self,
         mut wanted: WantedPlugins,
         spec: Option<&NodeSpec>,
@@ -185,8 +186,8 @@ impl Agent {
     ) -> Result<WantedPlugins, EnactError> {
         // Verify the files again right before they get onto the Lua path, not only when they are placed.
         for (name, release) in &wanted.listed {
-            let runs = observed.proven.listed.get(name) == Some(release);
-            if !runs && let Err(fault) = self.check_signature(spec, name, &release.digest) {
+            let is_running = observed.proven.listed.get(name) == Some(release);
+            if !is_running && let Err(fault) = self.check_signature(spec, name, &release.digest) {
                 return Err(EnactError::Refused(fault.into()));
             }
             if !self.packages.verify(name, &release.placement()) {
@@ -203,12 +204,12 @@ impl Agent {
 
         match self.deploy(&wanted).await {
             Ok(()) => {}
-            Err(failure) if may_pass(&failure) => return Err(EnactError::Waiting(failure)),
+            Err(failure) if is_transient(&failure) => return Err(EnactError::Waiting(failure)),
             Err(failure) => return Err(EnactError::Refused(failure)),
         }
 
         // An interrupted attempt may have left the right link directory in kong.conf. Reuse it.
-        wanted.link_dir = match self.reusable(&wanted, observed) {
+        wanted.link_dir = match self.find_reusable_link_dir(&wanted, observed) {
             Some(link_dir) => Some(link_dir),
             None => self
                 .link(&wanted, Links::Placed)
@@ -217,16 +218,17 @@ impl Agent {
         Ok(wanted)
     }
 
-    fn failed(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
+    fn record_error(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
         match error {
-            EnactError::Waiting(failure) => self.hold(plugins, &failure),
+            EnactError::Waiting(failure) => self.retry_all_later(plugins, &failure),
             EnactError::Refused(failure) | EnactError::RolledBack(failure) => {
                 self.give_up(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
-                // What was only arranged may never load. Insisting on it would block the next fix.
-                self.ledger.update("ledger.put-back-due", |r| {
-                    r.rollback_due = !r.next_start.is_awaited()
+                // Do not insist on a rollback to releases that were only arranged. They may never load, and
+                // the rollback would then block the next fix.
+                self.ledger.update("ledger.put-back-due", |record| {
+                    record.rollback_due = !record.next_start.is_awaited()
                 });
                 self.give_up(plugins, &failure);
             }
@@ -234,32 +236,38 @@ impl Agent {
     }
 
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
-        let mut failed = false;
-        self.ledger.update("ledger.failed", |r| {
-            failed = r.attempts.give_up(plugins, failure)
+        let mut is_final = false;
+        self.ledger.update("ledger.failed", |record| {
+            is_final = record.attempts.give_up(plugins, failure)
         });
-        tracing::warn!(plugins = crate::action::names(plugins), %failure, "{}", if failed { "failed" } else { "failed together, now trying them one by one" });
+        let outcome = if is_final {
+            "failed"
+        } else {
+            "failed together, now trying them one by one"
+        };
+        tracing::warn!(plugins = crate::action::join_names(plugins), %failure, "{outcome}");
     }
 
-    pub(super) fn hold(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {
-        plugins
-            .iter()
-            .for_each(|(plugin, grant)| self.wait(plugin, *grant, why.clone()));
+    pub(super) fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {
+        for (plugin, grant) in plugins {
+            self.retry_later(plugin, *grant, why.clone());
+        }
     }
 
-    /// Goes on with a rollback. Once repairs have stopped, it only checks whether a person has finished it.
+    /// Goes on with a rollback. Once the agent has used up its reloads for repairs, it only checks
+    /// whether a person has finished the rollback.
     pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let before = self.ledger.record().proven.clone();
-        let restored = match observed.repairs_stopped {
+        let outcome = match observed.repairs_stopped {
             Some(_) => self.gateway.proven(&before).await,
             None => self.gateway.roll_back(&before, &|_| {}).await,
         };
         self.ledger
-            .remember(|r| r.attempts.rollback_obstacle = restored.clone().err());
-        let Err(why) = restored else {
+            .remember(|record| record.attempts.rollback_obstacle = outcome.clone().err());
+        let Err(why) = outcome else {
             return self
                 .ledger
-                .update("ledger.put-back", |r| r.rollback_due = false);
+                .update("ledger.put-back", |record| record.rollback_due = false);
         };
 
         if observed.repairs_stopped.is_none() {
@@ -269,11 +277,14 @@ impl Agent {
         // The plugins of the unproven reload wait, and so do the operations that the rollback holds up.
         for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
             if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
-                self.ledger
-                    .remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
+                self.ledger.remember(|record| {
+                    record
+                        .attempts
+                        .note_obstacle(plugin, wanted.grant, why.clone())
+                });
             }
         }
-        tokio::time::sleep(IDLE).await;
+        tokio::time::sleep(IDLE_INTERVAL).await;
     }
 
     /// Installs files into shared trees. A tree holds one release of a plugin: before a new one replaces the running
@@ -281,26 +292,31 @@ impl Agent {
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces(wanted, &before) {
-            let kept = self.link(&before, Links::Kept)?;
-            self.ledger
-                .update("ledger.kept", |r| r.proven.link_dir = kept);
+            let link_dir_of_copies = self.link(&before, Links::Kept)?;
+            self.ledger.update("ledger.kept", |record| {
+                record.proven.link_dir = link_dir_of_copies
+            });
         }
-        let deployed = self.packages.deploy(wanted).await;
-        if deployed.is_err() {
-            self.deploy_again(&before).await;
+        let outcome = self.packages.deploy(wanted).await;
+        if outcome.is_err() {
+            self.restore_shared_trees(&before).await;
         }
-        deployed
+        outcome
     }
 
-    async fn deploy_again(&self, before: &WantedPlugins) {
+    async fn restore_shared_trees(&self, before: &WantedPlugins) {
         if let Err(failure) = self.packages.deploy(before).await {
             tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
         }
     }
 
     /// An existing link directory that links exactly what is wanted.
-    fn reusable(&self, wanted: &WantedPlugins, observed: &NodeObservation) -> Option<PathBuf> {
-        // Kong may have loaded changed files from it.
+    fn find_reusable_link_dir(
+        &self,
+        wanted: &WantedPlugins,
+        observed: &NodeObservation,
+    ) -> Option<PathBuf> {
+        // Kong may have loaded damaged files through the existing directory.
         if wanted
             .listed
             .keys()
@@ -309,16 +325,54 @@ impl Agent {
             return None;
         }
         // Others may have removed the proven one from kong.conf while Kong still runs it.
-        let known = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
-        known
+        let candidates = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
+        candidates
             .into_iter()
             .flatten()
-            .find(|g| self.packages.links_exactly(g, wanted))
+            .find(|link_dir| self.packages.links_exactly(link_dir, wanted))
             .cloned()
     }
 }
 
-fn intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
+/// Whether a newer, valid spec no longer wants the change of one of `plugins`.
+fn reverts_change(
+    newer_spec: &NodeSpec,
+    record: &LedgerState,
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: &WantedPlugins,
+) -> bool {
+    if record.admits(newer_spec) != Ok(true) {
+        return false;
+    }
+    plugins.keys().any(|plugin| {
+        let plugin_spec = newer_spec.plugins.get(plugin);
+        plugin_spec.is_some_and(|spec| spec.enabled.as_ref() != wanted.listed.get(plugin))
+    })
+}
+
+/// Records that Kong runs `wanted` now, which completes the change of `plugins`.
+fn record_proof(
+    record: &mut LedgerState,
+    plugins: &BTreeMap<PluginName, Grant>,
+    wanted: WantedPlugins,
+    spec: Option<&NodeSpec>,
+) {
+    record.proven = wanted;
+    record.next_start.confirm();
+    record
+        .tainted
+        .retain(|plugin| !plugins.contains_key(plugin));
+    for (plugin, grant) in plugins {
+        // After the rollback of a takeover, the plugin belongs to the user again.
+        if spec_of(spec, plugin).is_some_and(|spec| record.takeovers.gives_back(plugin, spec)) {
+            record.managed.remove(plugin);
+        }
+        record.attempts.succeed(plugin, *grant);
+    }
+}
+
+/// Tells the gateway why the plugins change, and for which operations.
+fn build_intent(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Intent {
     let operations = plugins
         .keys()
         .filter_map(|plugin| Some((plugin.clone(), spec_of(spec, plugin)?.operation.clone())));
@@ -334,7 +388,7 @@ fn spec_of<'a>(spec: Option<&'a NodeSpec>, plugin: &PluginName) -> Option<&'a Pl
 }
 
 /// Records that the plugin is the agent's from now on, and whether it is taken over from others.
-fn manage(
+fn record_ownership(
     record: &mut LedgerState,
     plugin: &PluginName,
     spec: Option<&NodeSpec>,
@@ -346,8 +400,9 @@ fn manage(
         .iter()
         .flatten()
         .any(|name| name == plugin.as_str());
-    let was_theirs = record.managed.insert(plugin.clone()) && is_listed;
+    let is_newly_managed = record.managed.insert(plugin.clone());
+    let is_takeover = is_newly_managed && is_listed;
     if let Some(spec) = spec_of(spec, plugin) {
-        record.takeovers.changing(plugin, spec, was_theirs);
+        record.takeovers.changing(plugin, spec, is_takeover);
     }
 }

@@ -1,4 +1,7 @@
-//! Tries a list of plugins in a scratch Kong, with a temporary link directory, and records the outcome.
+//! Executes preflights: tests a list of plugins in a scratch Kong before the running Kong gets it.
+//!
+//! The scratch Kong loads the files through a temporary link directory. The outcome goes into the
+//! ledger's [`Attempts`], where the reconciler finds it.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +9,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, Purpose};
 
-use super::{Agent, may_pass};
-use crate::action::names;
+use super::{Agent, is_transient};
+use crate::action::join_names;
+use crate::attempts::Attempts;
 use crate::gateway::scratch::preflight;
 use crate::gateway::{ConfigCheck, ConfigChecks, Preflight, WantedPlugins};
 use crate::packages::Links;
 use crate::reconcile::{NodeObservation, purpose};
 
 impl Agent {
+    /// Tests `wanted`, which changes `plugins`, and records the outcome.
     pub(super) async fn preflight(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
@@ -22,20 +27,12 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) {
-        let tried = async {
-            wanted.link_dir = self.link(&wanted, Links::Tried)?;
-            let checked = spec
-                .map(|spec| checked(plugins, &wanted, spec))
-                .unwrap_or_default();
-            match plugins.keys().next() {
-                Some(plugin) if observed.kong.facts.state == KongState::Down => {
-                    self.gateway.preflight_start(&wanted, how, plugin).await
-                }
-                _ => self.gateway.preflight(&wanted, how, &checked).await,
-            }
-        };
-        let tried = match tried.await {
-            // The release has run before, and the reload has its own checks and its proof.
+        let outcome = match self
+            .run_scratch_kong(plugins, &mut wanted, how, spec, observed)
+            .await
+        {
+            // A rescue returns to a release that has run before, and the reload has its own checks
+            // and its proof. So a preflight without a verdict must not hold it up.
             Err(failure)
                 if purpose(plugins, spec) == Purpose::Rescue
                     && preflight::is_inconclusive(&failure.code) =>
@@ -45,41 +42,56 @@ impl Agent {
             }
             verdict => verdict,
         };
-        discard(&wanted);
+        delete_link_dir(&wanted);
 
-        match tried {
+        match outcome {
             // Not durable: after a power loss the preflight runs again.
-            Ok(()) => self.ledger.remember(|r| {
-                // A rollback must not wait for a preflight of the release that runs now.
-                for (plugin, grant) in plugins.iter().filter(|_| observed.proof_holds) {
-                    let running = observed.proven.listed.get(plugin);
-                    let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
-                    if running.is_some() && running == enabled {
-                        r.attempts
-                            .pass(plugin, *grant, running.cloned(), Preflight::Parse);
-                    }
+            Ok(()) => self.ledger.remember(|record| {
+                if observed.proof_holds {
+                    pass_running_releases(&mut record.attempts, plugins, spec, observed);
                 }
-                r.attempts.pass_all(plugins, &wanted, how);
+                record.attempts.pass_all(plugins, &wanted, how);
             }),
-            Err(failure) if may_pass(&failure) => self.hold(plugins, &failure),
+            Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) => {
-                let mut failed = false;
-                self.ledger.update("ledger.failed", |r| {
-                    failed = r.attempts.reject(plugins, &failure)
+                let mut is_final = false;
+                self.ledger.update("ledger.failed", |record| {
+                    is_final = record.attempts.reject(plugins, &failure)
                 });
-                let outcome = if failed {
+                let outcome = if is_final {
                     "failed"
                 } else {
                     "failed together, now trying them apart"
                 };
-                tracing::warn!(plugins = names(plugins), %failure, "{outcome}");
+                tracing::warn!(plugins = join_names(plugins), %failure, "{outcome}");
             }
+        }
+    }
+
+    /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
+    async fn run_scratch_kong(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: &mut WantedPlugins,
+        how: Preflight,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) -> Result<(), Failure> {
+        wanted.link_dir = self.link(wanted, Links::Tried)?;
+        let checks = spec
+            .map(|spec| select_config_checks(plugins, wanted, spec))
+            .unwrap_or_default();
+        match plugins.keys().next() {
+            Some(plugin) if observed.kong.facts.state == KongState::Down => {
+                self.gateway.preflight_start(wanted, how, plugin).await
+            }
+            _ => self.gateway.preflight(wanted, how, &checks).await,
         }
     }
 
     /// Checks that Kong loads without the files. The earlier preflight without the plugin could still find its modules
     /// if their tree is on the Lua path anyway, so this one hides them.
-    pub(super) async fn nobody_requires(
+    pub(super) async fn ensure_files_not_required(
         &mut self,
         plugin: &PluginName,
         placement: &Placement,
@@ -92,12 +104,12 @@ impl Agent {
             self.packages
                 .link_without(number, &wanted, plugin, placement)?,
         );
-        let tried = self
+        let outcome = self
             .gateway
             .preflight(&wanted, Preflight::Parse, &ConfigChecks::new())
             .await;
-        discard(&wanted);
-        tried.map_err(|failure| {
+        delete_link_dir(&wanted);
+        outcome.map_err(|failure| {
             if preflight::is_inconclusive(&failure.code) {
                 return failure;
             }
@@ -110,37 +122,54 @@ impl Agent {
     }
 }
 
-/// Those of `plugins` whose configurations in Kong have to fit their release in `wanted`.
-fn checked(
+/// Counts the releases that Kong runs now as passed, so that a rollback to them does not have to
+/// wait for a preflight.
+fn pass_running_releases(
+    attempts: &mut Attempts,
+    plugins: &BTreeMap<PluginName, Grant>,
+    spec: Option<&NodeSpec>,
+    observed: &NodeObservation,
+) {
+    for (plugin, grant) in plugins {
+        let running = observed.proven.listed.get(plugin);
+        let enabled = spec.and_then(|spec| spec.plugins.get(plugin)?.enabled.as_ref());
+        if running.is_some() && running == enabled {
+            attempts.pass(plugin, *grant, running.cloned(), Preflight::Parse);
+        }
+    }
+}
+
+/// Selects the plugins whose existing configurations in Kong have to fit their release in `wanted`.
+fn select_config_checks(
     plugins: &BTreeMap<PluginName, Grant>,
     wanted: &WantedPlugins,
     spec: &NodeSpec,
 ) -> ConfigChecks {
-    let is_checked = |plugin: &&PluginName| {
-        let asked = spec
-            .plugins
-            .get(*plugin)
-            .filter(|p| !p.force_config)
-            .and_then(|p| p.preflight.as_ref());
-        asked.is_some() && asked == wanted.listed.get(*plugin)
-    };
-    let check = |plugin: &PluginName| ConfigCheck {
-        secrets: spec
-            .secrets
-            .get(plugin.as_str())
-            .cloned()
-            .unwrap_or_default(),
-        goes_back: spec.purpose(plugin).goes_back(),
-    };
-    plugins
-        .keys()
-        .filter(is_checked)
-        .map(|plugin| (plugin.clone(), check(plugin)))
-        .collect()
+    let mut checks = ConfigChecks::new();
+    for plugin in plugins.keys() {
+        let Some(plugin_spec) = spec.plugins.get(plugin) else {
+            continue;
+        };
+        let release_to_test = plugin_spec.preflight.as_ref();
+        let is_under_test =
+            release_to_test.is_some() && release_to_test == wanted.listed.get(plugin);
+        if is_under_test && !plugin_spec.force_config {
+            let check = ConfigCheck {
+                secrets: spec
+                    .secrets
+                    .get(plugin.as_str())
+                    .cloned()
+                    .unwrap_or_default(),
+                goes_back: spec.purpose(plugin).goes_back(),
+            };
+            checks.insert(plugin.clone(), check);
+        }
+    }
+    checks
 }
 
 /// Deletes the temporary link directory of `wanted`.
-fn discard(wanted: &WantedPlugins) {
+fn delete_link_dir(wanted: &WantedPlugins) {
     if let Some(Err(error)) = wanted.link_dir.as_ref().map(std::fs::remove_dir_all) {
         tracing::warn!(%error, "could not delete a temporary generation");
     }

@@ -1,20 +1,33 @@
-//! Remembers which proof was checked in full, and for which Kong process.
+//! Checks on every turn of the agent's loop that Kong still runs the proven plugins.
+//!
+//! The full check (the *proof*) costs more than a turn should. So it is repeated only if Kong's
+//! master or the list of plugins has changed, or if the observation gives a reason for doubt.
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::{KongObservation, Runtime, WantedPlugins};
 
-/// The last full check. For the same Kong process and proof, comparing the loaded plugins is enough.
 #[derive(Default)]
 pub(super) struct ProofCache {
-    checked: Option<(u32, WantedPlugins)>,
+    last_proof: Option<Proof>,
+}
+
+/// A full check that has passed.
+#[derive(PartialEq)]
+struct Proof {
+    master_pid: u32,
+    plugins: WantedPlugins,
 }
 
 impl ProofCache {
-    /// Records a proof that an enactment has just made. A restarted Kong is another process.
-    pub(super) fn just_proven(&mut self, before: &KongObservation, proven: WantedPlugins) {
-        self.checked = Some((before.facts.master_pid, proven));
+    /// Records the proof with which a change has just ended. `before` is from before the change:
+    /// if that restarted Kong, the pid no longer matches, and the next check is a full one.
+    pub(super) fn record_proof(&mut self, before: &KongObservation, plugins: WantedPlugins) {
+        self.last_proof = Some(Proof {
+            master_pid: before.facts.master_pid,
+            plugins,
+        });
     }
 
     /// Checks that the proof still holds.
@@ -27,29 +40,34 @@ impl ProofCache {
         if proven.listed.is_empty() {
             return Ok(());
         }
-        let key = (kong.facts.master_pid, proven.clone());
-        // A reload of the same releases would not make the workers answer, and would hold up the change that does.
+        let needed_proof = Proof {
+            master_pid: kong.facts.master_pid,
+            plugins: proven.clone(),
+        };
+
+        // Workers that hang do not void the proof. That would cause a reload of the same releases,
+        // which would not make them answer, and would hold up the change that does.
         if kong.is_unresponsive
             && kong.prepared_link_dir == proven.link_dir
-            && self.checked.as_ref() == Some(&key)
+            && self.last_proof.as_ref() == Some(&needed_proof)
         {
             return Ok(());
         }
+
         let Some(loaded) = &kong.loaded else {
-            let unknown = || {
+            return Err(kong.trouble.clone().unwrap_or_else(|| {
                 Failure::new(
                     Code::PROOF_LOST,
                     "it is unknown which plugins Kong has loaded",
                 )
-            };
-            return Err(kong.trouble.clone().unwrap_or_else(unknown));
+            }));
         };
         if let Some(plugin) = proven
             .listed
             .keys()
-            .find(|p| !loaded.contains_key(p.as_str()))
+            .find(|plugin| !loaded.contains_key(plugin.as_str()))
         {
-            self.checked = None;
+            self.last_proof = None;
             return Err(Failure::new(
                 Code::PROOF_LOST,
                 format!("the running Kong has not loaded {plugin}"),
@@ -58,14 +76,14 @@ impl ProofCache {
 
         // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
         if kong.prepared_plugins.is_some() && kong.prepared_link_dir != proven.link_dir {
-            self.checked = None;
+            self.last_proof = None;
         }
-        if kong.has_unusable_server || self.checked.as_ref() != Some(&key) {
+        if kong.has_unusable_server || self.last_proof.as_ref() != Some(&needed_proof) {
             let proof = gateway.proven(proven).await;
             proof.inspect_err(
                 |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),
             )?;
-            self.checked = Some(key);
+            self.last_proof = Some(needed_proof);
         }
         Ok(())
     }

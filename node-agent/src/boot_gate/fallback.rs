@@ -19,7 +19,7 @@ use kctl_shared::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
 
 use crate::agent::ArtifactSource;
 use crate::ledger::LedgerState;
-use crate::packages::artifact_in_go;
+use crate::packages::build_go_artifact;
 
 #[derive(Clone, Debug, Default)]
 pub struct Fallback {
@@ -57,7 +57,7 @@ impl Fallback {
 
         let mut fallback = Self::default();
         for (plugin, exported) in manifest.plugins {
-            let artifact = artifact(dir, &plugin, &exported)
+            let artifact = rebuild_artifact(dir, &plugin, &exported)
                 .map_err(|why| unusable(Code::FILES_CHANGED, why))?;
             fallback.artifacts.insert(exported.release.digest, artifact);
             fallback
@@ -70,7 +70,8 @@ impl Fallback {
     }
 }
 
-fn artifact(
+/// Rebuilds the artifact of an exported release from its files, and checks its digest.
+fn rebuild_artifact(
     dir: &Path,
     plugin: &PluginName,
     exported: &ExportedRelease,
@@ -84,10 +85,10 @@ fn artifact(
             )
         }
         Runtime::Go => {
-            let own = dir.join("kong/plugins").join(plugin.as_str());
+            let plugin_dir = dir.join("kong/plugins").join(plugin.as_str());
             let (digest, _) =
-                hash_tree(&own, plugin).map_err(|error| format!("{plugin}: {error}"))?;
-            (digest, Artifact::Go(plugin.clone(), own))
+                hash_tree(&plugin_dir, plugin).map_err(|error| format!("{plugin}: {error}"))?;
+            (digest, Artifact::Go(plugin.clone(), plugin_dir))
         }
     };
     if digest != exported.release.digest {
@@ -99,18 +100,20 @@ fn artifact(
     Ok(artifact)
 }
 
+/// Packs the exported files of a Lua plugin: its own, and the modules that it ships with.
 fn pack(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Package, String> {
-    let mut own = Vec::new();
-    let mut others = Vec::new();
+    let mut plugin_files = Vec::new();
+    let mut extra_modules = Vec::new();
     for path in &exported.files {
         let bytes = fs::read(dir.join(path)).map_err(|error| format!("{path}: {error}"))?;
         match path.strip_prefix(&format!("kong/plugins/{plugin}/")) {
-            Some(inside) => own.push((inside.to_owned(), bytes)),
-            None => others.push((path.clone(), bytes)),
+            Some(relative_path) => plugin_files.push((relative_path.to_owned(), bytes)),
+            None => extra_modules.push((path.clone(), bytes)),
         }
     }
 
-    let package = Package::new(plugin.clone(), own).and_then(|package| package.with_extras(others));
+    let package = Package::new(plugin.clone(), plugin_files)
+        .and_then(|package| package.with_extras(extra_modules));
     package.map_err(|fault| fault.message)
 }
 
@@ -120,7 +123,7 @@ impl ArtifactSource for Fallback {
         match self.artifacts.get(digest) {
             Some(Artifact::Lua(artifact)) => Ok(artifact.clone()),
             Some(Artifact::Go(plugin, dir)) => {
-                artifact_in_go(dir, plugin, temporary).map_err(super::fault)
+                build_go_artifact(dir, plugin, temporary).map_err(super::fault)
             }
             None => Err(Fault::new(
                 Code::ARTIFACT_NOT_FOUND,
@@ -132,21 +135,23 @@ impl ArtifactSource for Fallback {
 
 /// The node's condition after a start from the fallback.
 pub fn notice(record: &LedgerState) -> Option<Failure> {
-    let started = record.fallback.as_ref()?;
-    let plugins = record.spec.iter().flat_map(|spec| &spec.plugins);
-    let wanted = plugins.filter_map(|(plugin, spec)| Some((plugin, spec.enabled.as_ref()?.digest)));
-    let is_current = wanted.eq(started
+    let fallback_releases = record.fallback.as_ref()?;
+    let fallback_digests = fallback_releases
         .iter()
-        .map(|(plugin, release)| (plugin, release.digest)));
+        .map(|(plugin, release)| (plugin, release.digest));
+    let plugins = record.spec.iter().flat_map(|spec| &spec.plugins);
+    let wanted_digests =
+        plugins.filter_map(|(plugin, spec)| Some((plugin, spec.enabled.as_ref()?.digest)));
+    let is_current = wanted_digests.eq(fallback_digests);
 
-    let renew = if is_current {
+    let advice = if is_current {
         ""
     } else {
         "; the group has other releases now, so export the fallback again"
     };
     let message = format!(
-        "started from the fallback with {}, because no member answered{renew}",
-        super::listed(started)
+        "started from the fallback with {}, because no member answered{advice}",
+        super::format_releases(fallback_releases)
     );
     Some(Failure::new(Code::FALLBACK_USED, message))
 }

@@ -15,11 +15,13 @@ use crate::gateway::WantedPlugins;
 use crate::packages::Packages;
 
 /// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts together.
-const FETCH: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// What the boot gate needs to fetch releases.
 pub(super) struct Files<'a> {
     pub config: &'a Config,
     pub options: &'a BootGateOptions,
+    /// Asked in this order.
     pub sources: &'a [Box<dyn ArtifactSource>],
     pub packages: &'a Packages,
     /// From the spec or the fallback. Without these signatures, nothing is fetched.
@@ -35,31 +37,30 @@ impl Files<'_> {
         wanted: &mut WantedPlugins,
         former: &WantedPlugins,
     ) -> Result<Vec<String>, Fault> {
-        let goes_on = self.options.uses_what_is_there();
-        let deadline = goes_on.then(|| Instant::now() + FETCH);
-        let mut lacking = Vec::new();
+        let is_best_effort = self.options.may_start_incomplete();
+        let deadline = is_best_effort.then(|| Instant::now() + FETCH_TIMEOUT);
+        let mut missing_releases = Vec::new();
         for (plugin, release) in wanted.listed.clone() {
-            match self.ensure(&plugin, &release, deadline).await {
+            match self.ensure_release(&plugin, &release, deadline).await {
                 Ok(()) => continue,
-                Err(fault) if goes_on => tracing::warn!("{fault}"),
+                Err(fault) if is_best_effort => tracing::warn!("{fault}"),
                 Err(fault) => return Err(fault),
             }
 
-            lacking.push(format!("{plugin} {}", release.version));
-            match former
-                .listed
-                .get(&plugin)
-                .filter(|kept| self.packages.verify(&plugin, &kept.placement()))
+            missing_releases.push(format!("{plugin} {}", release.version));
+            let former_release = former.listed.get(&plugin);
+            match former_release
+                .filter(|intact_release| self.packages.verify(&plugin, &intact_release.placement()))
             {
-                Some(kept) => wanted.listed.insert(plugin, kept.clone()),
+                Some(intact_release) => wanted.listed.insert(plugin, intact_release.clone()),
                 None => wanted.listed.remove(&plugin),
             };
         }
-        Ok(lacking)
+        Ok(missing_releases)
     }
 
     /// Verifies the files of a release by their hash, and fetches them if they are missing or changed.
-    async fn ensure(
+    async fn ensure_release(
         &self,
         plugin: &PluginName,
         release: &ReleaseRef,
@@ -75,13 +76,10 @@ impl Files<'_> {
         if let Some(signed) = self.signed {
             signed.check(&self.config.signed_by, plugin, &release.digest)?;
             for source in self.sources {
-                let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH);
-                match tokio::time::timeout_at(
-                    deadline,
-                    source.fetch(&release.digest, &self.packages.staging_dir()),
-                )
-                .await
-                {
+                let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH_TIMEOUT);
+                let staging_dir = self.packages.staging_dir();
+                let fetch = source.fetch(&release.digest, &staging_dir);
+                match tokio::time::timeout_at(deadline, fetch).await {
                     Ok(Ok(bytes)) => {
                         let staged = self
                             .packages
@@ -90,26 +88,26 @@ impl Files<'_> {
                         return staged.map_err(super::fault);
                     }
                     Ok(Err(fault)) => why = fault.to_string(),
-                    Err(_) => why = format!("no answer within {FETCH:?}"),
+                    Err(_) => why = format!("no answer within {FETCH_TIMEOUT:?}"),
                 }
             }
         }
 
-        let there = self
+        let is_stored = self
             .packages
             .stored()
             .get(plugin)
             .is_some_and(|stored| stored.contains(&placement));
-        let (code, what) = if there {
+        let (code, problem) = if is_stored {
             (Code::FILES_CHANGED, "differ from the release")
         } else {
             (Code::FETCH_FAILED, "are not on this node")
         };
         let message =
-            format!("the files of {plugin} {version} {what}, and no member sent them ({why})");
+            format!("the files of {plugin} {version} {problem}, and no member sent them ({why})");
         Err(Fault::new(code, message).hint(format!(
             "start the control plane and run this again; {}",
-            self.options.way_out()
+            self.options.override_hint()
         )))
     }
 }

@@ -1,4 +1,8 @@
-//! Asks the control plane what the node's Kong has to start with.
+//! Gets the node's spec from the control plane before Kong starts, and stores it in the ledger.
+//!
+//! A permanent node registers: it opens a session like the agent, and closes it after the first
+//! spec. An ephemeral node first asks without registering ([`unregistered`]), which also works
+//! while the cluster has no leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +29,12 @@ use crate::packages::Packages;
 use crate::session::{Downloads, Identity, Session};
 
 /// How long an ephemeral node tries to get a certificate, and then a session, before it starts without.
-const REGISTER: Duration = Duration::from_secs(3);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct Learned {
+/// The outcome of asking for the spec. The spec itself is in the ledger.
+pub(super) struct SpecLookup {
     /// Set if the ledger has no current spec.
-    pub missed: Option<NoSpecReason>,
+    pub no_spec_reason: Option<NoSpecReason>,
     /// Where to fetch the spec's releases, best first.
     pub sources: Vec<Box<dyn ArtifactSource>>,
 }
@@ -70,70 +75,68 @@ impl NoSpecReason {
 /// Records the node's spec in the ledger, if a member gives one within `wait`.
 ///
 /// An ephemeral node registers if it can, because running operations then wait for it. But it does not depend on that.
-pub(super) async fn learn(
+pub(super) async fn look_up_spec(
     config: &Config,
     wait: Duration,
     registers: bool,
     ledger: &mut Ledger,
     status: NodeStatus,
-) -> Learned {
+) -> SpecLookup {
     if !config.ephemeral {
         return register(config, wait, ledger, status).await;
     }
     let identity = Identity::new(config, ledger.record());
-    let mut sources = match unregistered::sources(config, &identity) {
+    let mut sources = match unregistered::list_sources(config, &identity) {
         Ok(sources) => sources,
         Err(fault) => {
-            return Learned {
-                missed: Some(NoSpecReason::CannotAsk(fault)),
+            return SpecLookup {
+                no_spec_reason: Some(NoSpecReason::CannotAsk(fault)),
                 sources: Vec::new(),
             };
         }
     };
 
     // A node with an earlier spec does not keep its Kong waiting.
-    let deadline = Instant::now()
-        + if ledger.record().spec.is_some() {
-            Duration::ZERO
-        } else {
-            wait
-        };
-    let offered = unregistered::spec(&mut sources, deadline).await;
-    let mut missed = match offered {
+    let retry_time = if ledger.record().spec.is_some() {
+        Duration::ZERO
+    } else {
+        wait
+    };
+    let deadline = Instant::now() + retry_time;
+    let answer = unregistered::request_spec(&mut sources, deadline).await;
+    let mut no_spec_reason = match answer {
         Ok(spec) => ledger.accept(spec).err().map(NoSpecReason::BadSpec),
         Err(fault)
             if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE =>
         {
-            return Learned {
-                missed: Some(NoSpecReason::Unavailable(fault)),
+            return SpecLookup {
+                no_spec_reason: Some(NoSpecReason::Unavailable(fault)),
                 sources: Vec::new(),
             };
         }
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
 
-    let mut own = Vec::new();
+    let mut all_sources = Vec::new();
     if registers {
-        match register(config, wait.min(REGISTER), ledger, status).await {
-            Learned {
-                missed: None,
-                sources,
-            } => (missed, own) = (None, sources),
-            Learned {
-                missed: Some(why), ..
-            } => tracing::warn!("{why}; the node registers when it can"),
+        let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
+        if let Some(why) = registration.no_spec_reason {
+            tracing::warn!("{why}; the node registers when it can");
+        } else {
+            no_spec_reason = None;
+            all_sources = registration.sources;
         }
     }
-    // The token may be used up by now, but then the node has a certificate.
-    sources.extend(unregistered::sources(config, &identity).unwrap_or_default());
-    own.extend(
+    // Registering may have used up the token. So list the members again, with the new certificate.
+    sources.extend(unregistered::list_sources(config, &identity).unwrap_or_default());
+    all_sources.extend(
         sources
             .into_iter()
             .map(|source| Box::new(source) as Box<dyn ArtifactSource>),
     );
-    Learned {
-        missed,
-        sources: own,
+    SpecLookup {
+        no_spec_reason,
+        sources: all_sources,
     }
 }
 
@@ -143,13 +146,13 @@ pub(super) async fn learn(
 /// # Errors
 /// `AGENT_RUNNING`, `STATE_DIR`, and why the control plane rejects the token or the node.
 pub async fn enroll(config: &Config) -> Result<(), Fault> {
-    let located = config.kong()?;
-    let _ours = DirectoryLock::on(&[&located.prefix])?;
+    let kong_config = config.kong()?;
+    let _prefix_lock = DirectoryLock::on(&[&kong_config.prefix])?;
     let mut ledger = Ledger::lock(config)?;
     let certificates = Certificates::open(config, ledger.durable_nonce(), Arc::new(Tcp)).await?;
 
     let mut ledger = ledger.start(&config.node);
-    let kong = Kong::with_limits(located, Limits::default())
+    let kong = Kong::with_limits(kong_config, Limits::default())
         .observe()
         .await
         .facts;
@@ -158,10 +161,10 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
             kong: kong.clone(),
             ..NodeStatus::default()
         };
-        match session(
+        match receive_spec(
             config,
             certificates.clone(),
-            REGISTER,
+            REGISTER_TIMEOUT,
             &mut ledger,
             status,
             &mut Vec::new(),
@@ -184,36 +187,40 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
     }
 }
 
+/// Gets the node's certificate, and then its spec over a session.
 async fn register(
     config: &Config,
     wait: Duration,
     ledger: &mut Ledger,
     status: NodeStatus,
-) -> Learned {
+) -> SpecLookup {
     let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
-    // Kong must be able to start without the control plane.
-    let without = || Certificates::given(config.node.clone(), Material::default());
-    let (certificates, unjoined) = match tokio::time::timeout(wait, opening).await {
-        Ok(Ok(certificates)) => (Ok(certificates), None),
-        Ok(Err(fault)) => (without(), Some(NoSpecReason::CannotAsk(fault))),
-        Err(_) => (without(), Some(NoSpecReason::Silence(wait))),
+    let joined = match tokio::time::timeout(wait, opening).await {
+        Ok(outcome) => outcome.map_err(NoSpecReason::CannotAsk),
+        Err(_elapsed) => Err(NoSpecReason::Silence(wait)),
     };
+    let join_failure = joined.as_ref().err().cloned();
+    // Go on without a certificate, because Kong must be able to start without the control plane.
+    let certificates =
+        joined.or_else(|_| Certificates::given(config.node.clone(), Material::default()));
 
     let mut sources = Vec::new();
-    let learned = match certificates {
-        Ok(certificates) => session(config, certificates, wait, ledger, status, &mut sources).await,
+    let outcome = match certificates {
+        Ok(certificates) => {
+            receive_spec(config, certificates, wait, ledger, status, &mut sources).await
+        }
         Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
     };
     // A missing certificate is the cause of whatever happened without it.
-    Learned {
-        missed: learned.err().map(|missed| unjoined.unwrap_or(missed)),
+    SpecLookup {
+        no_spec_reason: outcome.err().map(|reason| join_failure.unwrap_or(reason)),
         sources,
     }
 }
 
 /// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because it may be accepted or join
 /// again meanwhile. Adds the members to `sources`.
-async fn session(
+async fn receive_spec(
     config: &Config,
     certificates: Certificates,
     wait: Duration,
@@ -224,21 +231,25 @@ async fn session(
     let (dialer, members) = certificates
         .reach(config)
         .map_err(NoSpecReason::CannotAsk)?;
-    let (current, answered) = watch::channel(CurrentMember::configured(&members.configured(0)));
+    let (current, session_member) =
+        watch::channel(CurrentMember::configured(&members.configured(0)));
+
+    // Downloads try the member that the session ends up with first, and then every member.
     let others = members
         .all()
         .into_iter()
         .map(|url| watch::channel(CurrentMember::configured(&url)).1);
-    for current in [answered].into_iter().chain(others) {
+    for current in std::iter::once(session_member).chain(others) {
         sources.push(Box::new(Downloads {
             current,
             dialer: dialer.clone(),
         }));
     }
 
-    let (rejection, rejected) = watch::channel(None);
-    let (specs, mut incoming) = mpsc::channel(1);
-    let (_status, reported) = watch::channel(status);
+    // The unused ends of these channels stand in for the agent's loop, which does not run here.
+    let (rejection, last_rejection) = watch::channel(None);
+    let (specs, mut spec_receiver) = mpsc::channel(1);
+    let (_status, status_receiver) = watch::channel(status);
     let (lease, _lease) = watch::channel(None);
     let (_accepted, accepted) = watch::channel(ledger.record().spec.clone());
     let identity = Identity::new(config, ledger.record());
@@ -249,7 +260,7 @@ async fn session(
         dialer,
         specs,
         accepted,
-        status: reported,
+        status: status_receiver,
         lease,
         current,
         rejection,
@@ -259,15 +270,15 @@ async fn session(
     };
 
     let shutdown = CancellationToken::new();
-    let running = tokio::spawn(session.run(shutdown.clone()));
-    let heard = tokio::time::timeout(wait, incoming.recv()).await;
+    let session_task = tokio::spawn(session.run(shutdown.clone()));
+    let first_spec = tokio::time::timeout(wait, spec_receiver.recv()).await;
     shutdown.cancel();
     // Do not wait for a connection attempt that is still in progress.
-    running.abort();
+    session_task.abort();
 
-    match heard {
+    match first_spec {
         Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
-        Ok(None) | Err(_) => Err(rejected
+        Ok(None) | Err(_) => Err(last_rejection
             .borrow()
             .clone()
             .map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected)),

@@ -6,6 +6,7 @@ use kctl_shared::spec::Failure;
 
 use crate::gateway::identity::Identity;
 
+/// Why the boot gate did not finish.
 #[derive(Clone, Debug)]
 pub enum Obstacle {
     /// Kong would fail because of a plugin, or would lack one. It stays down.
@@ -15,20 +16,22 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// A test under a guessed user may fail where Kong would not.
-    pub(super) fn of_test(failure: Failure, identity: &Identity) -> Self {
+    /// Classifies a failed test of the plugins. If the gate had to guess Kong's user, the test may
+    /// fail where Kong would not, so Kong may try.
+    pub(super) fn from_test_failure(failure: Failure, identity: &Identity) -> Self {
         match identity.doubt() {
             Some(doubt) => Failure {
                 message: format!("{doubt}, and as that user: {}", failure.message),
                 ..failure
             }
             .into(),
-            None => Self::of_files(super::fault(failure)),
+            None => Self::from_file_fault(super::fault(failure)),
         }
     }
 
-    /// A disk that takes no new release still has those that kong.conf names.
-    pub(super) fn of_files(fault: Fault) -> Self {
+    /// Classifies a failure to provide or load files. If the disk merely takes no new release, it
+    /// still has those that kong.conf names, so Kong may try.
+    pub(super) fn from_file_fault(fault: Fault) -> Self {
         match fault.code {
             Code::DISK_FULL
             | Code::PLACING_FAILED

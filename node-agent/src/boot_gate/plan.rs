@@ -1,4 +1,6 @@
-//! Decides which plugins a Kong that starts now should load.
+//! Decides which plugins a Kong that starts now should load. This is the boot gate's pure part.
+//!
+//! The inputs are the spec and the ledger, whose `proven` list is the last one that Kong has run.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::spec::NodeSpec;
@@ -16,29 +18,29 @@ pub struct BootPlan {
 }
 
 /// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep their last proven
-/// release.
-pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan {
+/// release. `conf_plugins` is the `plugins` setting of kong.conf.
+pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
-    let unnamed = record
+    let not_in_spec = record
         .proven
         .listed
         .iter()
         .filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
     plan.wanted
         .listed
-        .extend(unnamed.map(|(plugin, release)| (plugin.clone(), release.clone())));
+        .extend(not_in_spec.map(|(plugin, release)| (plugin.clone(), release.clone())));
 
     for (plugin, wanted) in &spec.plugins {
-        let managed = record.managed.contains(plugin);
-        if !managed && names.iter().any(|name| name == plugin.as_str()) {
+        let is_managed = record.managed.contains(plugin);
+        if !is_managed && conf_plugins.iter().any(|name| name == plugin.as_str()) {
             plan.notes.push(format!(
                 "{plugin} was not added to kong.conf by kctl, so it is not changed"
             ));
             continue;
         }
 
-        let failed = record.attempts.failure(plugin, wanted.grant);
-        let release = match (&wanted.enabled, failed) {
+        let failure = record.attempts.failure(plugin, wanted.grant);
+        let release = match (&wanted.enabled, failure) {
             (Some(_), Some(failure)) => {
                 plan.notes.push(format!(
                     "{plugin} failed on this node before ({failure}), so its last proven state is kept"
@@ -56,7 +58,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
 
         if let Some(release) = release {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
-        } else if managed && !record.takeovers.gives_back(plugin, wanted) {
+        } else if is_managed && !record.takeovers.gives_back(plugin, wanted) {
             plan.wanted.unlisted.insert(plugin.clone());
         }
     }
@@ -64,6 +66,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
 }
 
 /// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not try the plugins one by one.
+// RENAME: record_arranged
 pub fn arranged(
     record: &mut LedgerState,
     spec: &NodeSpec,
@@ -71,12 +74,12 @@ pub fn arranged(
     is_ephemeral: bool,
 ) {
     // The supervisor of a permanent node may still start the prepared configuration, so only a running Kong proves a removal.
-    let removes = record
+    let removes_plugin = record
         .proven
         .listed
         .keys()
         .any(|plugin| !wanted.listed.contains_key(plugin));
-    if removes && !is_ephemeral {
+    if removes_plugin && !is_ephemeral {
         return;
     }
 
@@ -106,9 +109,8 @@ pub fn without_spec(
     let mut listed = fallback
         .map(|fallback| fallback.releases.clone())
         .unwrap_or_default();
-    if best_effort
-        && (fallback.is_none() || record.fallback.as_ref() != Some(&record.proven.listed))
-    {
+    let last_start_used_fallback = record.fallback.as_ref() == Some(&record.proven.listed);
+    if best_effort && (fallback.is_none() || !last_start_used_fallback) {
         listed.extend(record.proven.listed.clone());
     }
     BootPlan {
@@ -177,31 +179,37 @@ mod tests {
             grant,
             Failure::new(Code::PREFLIGHT_FAILED, "no"),
         );
-        let names = ["bundled", "by-hand", "gone"].map(str::to_owned);
+        let conf_plugins = ["bundled", "by-hand", "gone"].map(str::to_owned);
 
-        let mut used = record.clone();
-        used.attempts.wait(
+        // A removed plugin stays while Kong's configuration uses it.
+        let mut record_in_use = record.clone();
+        record_in_use.attempts.wait(
             &name("gone"),
             grant,
             Failure::new(Code::IN_USE_NOT_ENABLED, "used"),
             Default::default(),
         );
         assert_eq!(
-            plan(&spec, &used, &names).wanted.listed.get(&name("gone")),
+            plan(&spec, &record_in_use, &conf_plugins)
+                .wanted
+                .listed
+                .get(&name("gone")),
             Some(&release("1"))
         );
 
-        let plan = plan(&spec, &record, &names);
+        // Otherwise it goes. The failed upgrade and the user's own plugin each get a note.
+        let plan = plan(&spec, &record, &conf_plugins);
         let listed: Vec<_> = plan
             .wanted
             .listed
             .iter()
-            .map(|(n, r)| (n.as_str(), r.version.as_str()))
+            .map(|(plugin, release)| (plugin.as_str(), release.version.as_str()))
             .collect();
         assert_eq!(listed, [("broken", "1"), ("kept", "3"), ("new", "1.0.0")]);
         assert_eq!(plan.wanted.unlisted, [name("gone")].into());
         assert_eq!(plan.notes.len(), 2);
 
+        // A container takes over the user's plugin, and drops the one that the spec lacks.
         let listed = for_container(&spec, &record).wanted.listed;
         assert_eq!(
             listed.keys().map(PluginName::as_str).collect::<Vec<_>>(),

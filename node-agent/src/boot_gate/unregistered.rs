@@ -28,8 +28,8 @@ use crate::packages::Packages;
 use crate::session::Identity;
 
 /// Time limit for one member's spec.
-const ANSWER: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(250);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// One member, and what to ask it.
 #[derive(Clone, Debug)]
@@ -39,17 +39,25 @@ pub(super) struct BootSource {
     request: pb::BootRequest,
 }
 
+/// A member's answer to a request for the spec.
+struct SpecAnswer {
+    spec: NodeSpec,
+    /// False if the member has no leader, so that its state may be out of date.
+    is_current: bool,
+}
+
 /// All members that the node knows.
-pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
+pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
     let stored = Certificates::stored(config)?;
-    let is_own = stored
+    let has_own_certificate = stored
         .keys()
         .holder()
         .is_some_and(|holder| holder.fits(&identity.nonce));
     let token = certificates::token(config)?;
 
+    // Without a usable certificate, the node recognizes the members by the token's pin.
     let certificates = match &token {
-        Some(token) if !is_own || stored.keys().expired_at().is_some() => {
+        Some(token) if !has_own_certificate || stored.keys().expired_at().is_some() => {
             let pins = token.pin().into_iter().collect();
             let members = token.members.clone();
             let material = Material {
@@ -64,6 +72,10 @@ pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSo
     };
     // The token must not travel in the clear.
     let is_encrypted = certificates.keys().material().always;
+    let token = match token {
+        Some(token) if is_encrypted => token.to_string(),
+        _ => String::new(),
+    };
     let (dialer, members) = certificates.reach(config)?;
 
     let request = pb::BootRequest {
@@ -71,10 +83,7 @@ pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSo
         group: identity.group.clone(),
         install_nonce: identity.nonce.clone(),
         ephemeral: identity.ephemeral(&Packages::beside(&config.lua_dir), None),
-        token: token
-            .filter(|_| is_encrypted)
-            .map(|token| token.to_string())
-            .unwrap_or_default(),
+        token,
         digest: String::new(),
     };
     let source = |url| BootSource {
@@ -86,15 +95,18 @@ pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSo
 }
 
 /// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to the front of `sources`.
-pub(super) async fn spec(sources: &mut [BootSource], deadline: Instant) -> Result<NodeSpec, Fault> {
+pub(super) async fn request_spec(
+    sources: &mut [BootSource],
+    deadline: Instant,
+) -> Result<NodeSpec, Fault> {
     loop {
-        match newest(sources).await {
+        match ask_all_members(sources).await {
             Ok((member, spec)) => {
                 sources.swap(0, member);
                 return Ok(spec);
             }
             // Also after a rejection: a new cluster may not have stored its tokens yet.
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_PAUSE).await,
             Err(fault) => return Err(fault),
         }
     }
@@ -104,28 +116,19 @@ pub(super) async fn spec(sources: &mut [BootSource], deadline: Instant) -> Resul
 ///
 /// # Errors
 /// Why no leader has taken the report.
-pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> Result<(), Fault> {
+pub(crate) async fn report_failed_start(
+    config: &Config,
+    report: &pb::FailedStartRequest,
+) -> Result<(), Fault> {
     let identity = Identity::new(config, &Ledger::peek(&config.state_dir)?);
-    let tell = |BootSource {
-                    url,
-                    dialer,
-                    request,
-                }| async move {
-        let report = pb::FailedStartRequest {
-            boot: Some(request),
-            ..report.clone()
-        };
-        let answer = connect(&dialer, &url)
-            .await?
-            .report_failed_start(report)
-            .await;
-        answer.map(drop).map_err(leader::fault)
-    };
-    let mut answers: FuturesUnordered<_> =
-        sources(config, &identity)?.into_iter().map(tell).collect();
+    let sources = list_sources(config, &identity)?;
+    let mut answers: FuturesUnordered<_> = sources
+        .into_iter()
+        .map(|source| source.report_failed_start(report))
+        .collect();
 
     let mut fault = Fault::new(Code::UNREACHABLE, "no leader answered in time");
-    let deadline = Instant::now() + ANSWER;
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
     while let Ok(Some(answer)) = tokio::time::timeout_at(deadline, answers.next()).await {
         match answer {
             Ok(()) => return Ok(()),
@@ -136,16 +139,17 @@ pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> 
     Err(fault)
 }
 
-/// The spec of a member that has a leader, or else the newest of all. The error is the most telling one.
-async fn newest(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
+/// Asks all members at once. Returns the first current spec, or else the newest of all, with the
+/// index of its source.
+async fn ask_all_members(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
     let ask = |(member, source): (usize, _)| async move { (member, BootSource::ask(source).await) };
     let mut answers: FuturesUnordered<_> = sources.iter().enumerate().map(ask).collect();
     let mut specs = Vec::new();
     let mut faults = Vec::new();
     while let Some((member, answer)) = answers.next().await {
         match answer {
-            Ok((spec, true)) => return Ok((member, spec)),
-            Ok((spec, false)) => specs.push((member, spec)),
+            Ok(answer) if answer.is_current => return Ok((member, answer.spec)),
+            Ok(answer) => specs.push((member, answer.spec)),
             Err(fault) => faults.push(fault),
         }
     }
@@ -154,33 +158,44 @@ async fn newest(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
         .into_iter()
         .max_by_key(|(_, spec)| (spec.epoch, spec.generation))
         .ok_or_else(|| {
-            let telling = faults
+            // A rejection explains more than a member that is unavailable.
+            let best_fault = faults
                 .into_iter()
                 .min_by_key(|fault| fault.code.class() == Class::Unavailable);
-            telling.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
+            best_fault.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
         })
 }
 
 impl BootSource {
-    /// The member's spec, and whether it is current.
-    async fn ask(&self) -> Result<(NodeSpec, bool), Fault> {
-        let asked = async {
+    async fn report_failed_start(self, report: &pb::FailedStartRequest) -> Result<(), Fault> {
+        let report = pb::FailedStartRequest {
+            boot: Some(self.request),
+            ..report.clone()
+        };
+        let mut client = connect(&self.dialer, &self.url).await?;
+        let answer = client.report_failed_start(report).await;
+        answer.map(drop).map_err(leader::fault)
+    }
+
+    async fn ask(&self) -> Result<SpecAnswer, Fault> {
+        let request = async {
             let answer = connect(&self.dialer, &self.url)
                 .await?
                 .boot_spec(self.request.clone())
                 .await;
             let answer = answer.map_err(leader::fault)?.into_inner();
-            Ok((answer.spec.unwrap_or_default().try_into()?, answer.current))
+            Ok(SpecAnswer {
+                spec: answer.spec.unwrap_or_default().try_into()?,
+                is_current: answer.current,
+            })
         };
-        let late = |_| {
-            Err(Fault::new(
+        match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
+            Ok(answer) => answer,
+            Err(_elapsed) => Err(Fault::new(
                 Code::UNREACHABLE,
                 format!("{} did not answer in time", self.url),
-            ))
-        };
-        tokio::time::timeout(ANSWER, asked)
-            .await
-            .unwrap_or_else(late)
+            )),
+        }
     }
 }
 
@@ -198,10 +213,10 @@ impl ArtifactSource for BootSource {
             .map_err(leader::fault)?
             .into_inner();
 
-        let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
+        let mut spool = Spool::new(temporary, MAX_ARTIFACT);
         while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {
-            arrived.push(&chunk.data).await?;
+            spool.push(&chunk.data).await?;
         }
-        arrived.finish().await
+        spool.finish().await
     }
 }

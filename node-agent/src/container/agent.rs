@@ -1,4 +1,6 @@
-//! The agent as a child of `run`, which starts it again after a crash.
+//! The agent as a child process of the container's supervisor.
+//!
+//! A crash of the agent must not end Kong, so the supervisor restarts it with exponential backoff.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
@@ -18,27 +20,33 @@ use crate::gateway::process::supervised::Stream;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The pause doubles up to this, which is below the silence after which operations go on without the node.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// After a life this long, the pause is short again.
-const STABLE: Duration = Duration::from_secs(60);
+/// An agent that has run this long resets the backoff.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// How long to wait for a killed agent. An agent that hangs in the kernel must not keep the container alive.
-const DEATH: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct AgentProcess {
     command: Command,
     state: State,
+    /// The pause before the next restart.
     pause: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
+    /// The agent does not run, and may start at this time.
     Due(Instant),
-    Running { pid: Pid, since: Instant },
+    Running {
+        pid: Pid,
+        since: Instant,
+    },
 }
 
 impl AgentProcess {
-    /// Prepares the agent. It gets Kong's environment, except the `moved` variables.
+    /// Prepares the agent. It gets Kong's environment, except the variables in `moved`, whose values
+    /// have moved into the copy of kong.conf.
     ///
     /// # Errors
     /// `INTERNAL` if `/proc` is missing.
@@ -48,24 +56,28 @@ impl AgentProcess {
         moved: &BTreeSet<String>,
         log_json: bool,
     ) -> Result<Self, Fault> {
-        let own = std::env::current_exe().map_err(|error| {
+        let executable = std::env::current_exe().map_err(|error| {
             Fault::new(
                 Code::INTERNAL,
                 format!("cannot find this executable: {error}"),
             )
         })?;
-        let mut command = Command::new(own);
+        let mut command = Command::new(executable);
         command
             .arg0(DAEMON.name)
             .arg("--config")
             .arg(directory.agent_config());
-        command.args(log_json.then_some("--log-json"));
+        if log_json {
+            command.arg("--log-json");
+        }
 
         for name in moved {
             command.env_remove(name);
         }
         command.envs(Stream::ALL.map(|stream| (stream.variable(), directory.copy_of(stream))));
-        command.envs(config.join_token.iter().map(|token| (JOIN_TOKEN, token)));
+        if let Some(token) = &config.join_token {
+            command.env(JOIN_TOKEN, token);
+        }
         // Signals from a terminal are for the supervisor, which decides when the agent ends.
         command.stdin(Stdio::null()).process_group(0);
         Ok(Self {
@@ -91,12 +103,12 @@ impl AgentProcess {
         }
     }
 
-    /// Notes that a child of the supervisor has ended.
-    pub fn reaped(&mut self, ended: Pid, code: i32) {
+    /// Schedules a restart if the child that has ended is the agent.
+    pub fn on_child_exit(&mut self, child: Pid, code: i32) {
         if let State::Running { pid, since } = self.state
-            && pid == ended
+            && pid == child
         {
-            if since.elapsed() > STABLE {
+            if since.elapsed() > STABLE_UPTIME {
                 self.pause = FIRST_PAUSE;
             }
             self.start_later(&format!("ended with code {code}"));
@@ -115,23 +127,27 @@ impl AgentProcess {
     /// Kills the agent, so that it sends no further report. It can repeat every durable step. The future ends when
     /// the agent's state directory is free.
     pub fn kill(self) -> impl Future<Output = ()> + use<> {
-        let running = match self.state {
+        let killed_pid = match self.state {
             State::Running { pid, .. } => rustix::process::kill_process(pid, Signal::KILL)
                 .ok()
                 .map(|()| pid),
             State::Due(_) => None,
         };
         async move {
-            let Some(pid) = running else { return };
-            let deadline = Instant::now() + DEATH;
-            // An error means that the supervisor has reaped it.
-            while matches!(
-                rustix::process::waitpid(Some(pid), WaitOptions::NOHANG),
-                Ok(None)
-            ) && Instant::now() < deadline
-            {
-                tokio::time::sleep(POLL).await;
+            let Some(pid) = killed_pid else { return };
+            let deadline = Instant::now() + KILL_TIMEOUT;
+            while is_still_running(pid) && Instant::now() < deadline {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
+}
+
+/// Whether the child has not ended yet. Reaps it if it has.
+fn is_still_running(pid: Pid) -> bool {
+    // An error means that the supervisor has reaped it.
+    matches!(
+        rustix::process::waitpid(Some(pid), WaitOptions::NOHANG),
+        Ok(None)
+    )
 }

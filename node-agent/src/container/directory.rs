@@ -1,4 +1,10 @@
-//! `KCTL_DIR`: the only directory in which `run` itself writes.
+//! `KCTL_DIR`: the only directory of a container in which `kctl node-agent run` itself writes.
+//!
+//! ```text
+//! state/   the agent's state directory
+//! lua/     plugin files
+//! run/     written anew at every start: kong.conf, agent.toml, copies of Kong's output
+//! ```
 
 use std::fs;
 use std::io;
@@ -28,14 +34,11 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`, `LUA_DIR_UNUSABLE`.
     pub fn choose(variables: &Variables) -> Result<Self, Fault> {
-        let given = variables
-            .get("KCTL_DIR")
-            .filter(|dir| !dir.is_empty())
-            .map(PathBuf::from);
+        let configured_dir = configured_root(variables);
         let is_writable = |dir: &PathBuf| rustix::fs::access(dir, Access::WRITE_OK).is_ok();
-        let root = match given.or_else(|| install::own_directory().filter(is_writable)) {
-            Some(root) => std::path::absolute(&root).map_err(|error| failed(&root, &error))?,
-            None => temporary()?,
+        let root = match configured_dir.or_else(|| install::own_directory().filter(is_writable)) {
+            Some(root) => std::path::absolute(&root).map_err(|error| write_fault(&root, &error))?,
+            None => create_temporary_root()?,
         };
 
         if !is_usable_lua_dir(&root) {
@@ -50,21 +53,26 @@ impl Directory {
     }
 
     /// The directory of a `run` that has started a node with these variables, if that still runs.
-    pub fn in_use(variables: &Variables) -> Option<Self> {
-        let given = variables
-            .get("KCTL_DIR")
-            .filter(|dir| !dir.is_empty())
-            .map(PathBuf::from);
-        let hooked = variables
+    pub fn find_in_use(variables: &Variables) -> Option<Self> {
+        let configured_dir = configured_root(variables);
+        let hook_dir = variables
             .get(install::BASH_ENV)
             .and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
-        let temporary = Some(temporary_root()).filter(|root| is_own(root).unwrap_or_default());
-        let mut all = [given, install::own_directory(), hooked, temporary]
-            .into_iter()
-            .flatten()
-            .map(Self);
-        all.find(|directory| {
-            directory.agent_config().is_file() && DirectoryLock::on(&[&directory.run()]).is_err()
+        let temporary =
+            Some(temporary_root()).filter(|root| is_owned_by_this_user(root).unwrap_or_default());
+        let mut candidates = [
+            configured_dir,
+            install::own_directory(),
+            hook_dir,
+            temporary,
+        ]
+        .into_iter()
+        .flatten()
+        .map(Self);
+        // A running `run` holds the lock.
+        candidates.find(|directory| {
+            directory.agent_config().is_file()
+                && DirectoryLock::on(&[&directory.run_dir()]).is_err()
         })
     }
 
@@ -73,8 +81,8 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`, `AGENT_RUNNING`.
     pub fn lock(&self) -> Result<DirectoryLock, Fault> {
-        make_directories(&self.run()).map_err(|error| failed(&self.0, &error))?;
-        DirectoryLock::on(&[&self.run()]).map_err(|fault| fault.hint(HINT))
+        make_directories(&self.run_dir()).map_err(|error| write_fault(&self.0, &error))?;
+        DirectoryLock::on(&[&self.run_dir()]).map_err(|fault| fault.hint(HINT))
     }
 
     /// Replaces a file. Only its owner can read it, because settings may be secrets.
@@ -82,7 +90,7 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`.
     pub fn write(path: &Path, bytes: &[u8]) -> Result<(), Fault> {
-        write_private(path, bytes).map_err(|error| failed(path, &error))
+        write_private(path, bytes).map_err(|error| write_fault(path, &error))
     }
 
     pub fn state(&self) -> PathBuf {
@@ -94,49 +102,58 @@ impl Directory {
     }
 
     pub fn kong_conf(&self) -> PathBuf {
-        self.run().join("kong.conf")
+        self.run_dir().join("kong.conf")
     }
 
     pub fn agent_config(&self) -> PathBuf {
-        self.run().join("agent.toml")
+        self.run_dir().join("agent.toml")
     }
 
+    /// The file with the copy of one of Kong's standard streams.
     pub fn copy_of(&self, stream: Stream) -> PathBuf {
-        self.run().join(match stream {
+        self.run_dir().join(match stream {
             Stream::Output => "stdout.log",
             Stream::Error => "stderr.log",
         })
     }
 
     /// Holds the files that every start writes anew.
-    fn run(&self) -> PathBuf {
+    fn run_dir(&self) -> PathBuf {
         self.0.join("run")
     }
+}
+
+fn configured_root(variables: &Variables) -> Option<PathBuf> {
+    variables
+        .get("KCTL_DIR")
+        .filter(|dir| !dir.is_empty())
+        .map(PathBuf::from)
 }
 
 fn temporary_root() -> PathBuf {
     std::env::temp_dir().join("kctl")
 }
 
-/// Any user can create a directory there, and its owner could replace the code that Kong runs.
-fn temporary() -> Result<PathBuf, Fault> {
+/// Creates the root in the temporary directory, and checks that it belongs to this user. Any user
+/// can create a directory there, and its owner could replace the code that Kong runs.
+fn create_temporary_root() -> Result<PathBuf, Fault> {
     let root = temporary_root();
-    match make_directories(&root).and_then(|()| is_own(&root)) {
+    match make_directories(&root).and_then(|()| is_owned_by_this_user(&root)) {
         Ok(true) => Ok(root),
-        Ok(false) => Err(failed(
+        Ok(false) => Err(write_fault(
             &root,
             &io::Error::other("it is not a directory of this user"),
         )),
-        Err(error) => Err(failed(&root, &error)),
+        Err(error) => Err(write_fault(&root, &error)),
     }
 }
 
-fn is_own(directory: &Path) -> io::Result<bool> {
-    let found = fs::symlink_metadata(directory)?;
-    Ok(found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
+fn is_owned_by_this_user(directory: &Path) -> io::Result<bool> {
+    let metadata = fs::symlink_metadata(directory)?;
+    Ok(metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw())
 }
 
-fn failed(path: &Path, error: &io::Error) -> Fault {
+fn write_fault(path: &Path, error: &io::Error) -> Fault {
     Fault::new(
         Code::STATE_DIR,
         format!("cannot write to {}: {error}", path.display()),

@@ -1,4 +1,7 @@
-//! Finds the plugin that kept a container's Kong from starting, and tells the container's log and the cluster.
+//! Finds the plugin that kept a container's Kong from starting, in Kong's standard error.
+//!
+//! No agent runs yet at that time. So `run` itself names the plugin in the container's log, and
+//! reports it to the cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,19 +22,19 @@ use crate::gateway::logs::kong_messages::{self, quote};
 use crate::gateway::logs::subject::subject;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
-const MISSING: [&str; 2] = [
+const MISSING_PLUGIN_PHRASES: [&str; 2] = [
     "plugin is in use but not enabled",
     "not enabled; add it to the 'plugins'",
 ];
 /// Kong's words for a plugin that it cannot load.
-const BROKEN: [&str; 2] = [
+const BROKEN_PLUGIN_PHRASES: [&str; 2] = [
     "error loading plugin schemas",
     "error loading module 'kong.plugins.",
 ];
 const HINT: &str = "start a member, and then this container again; \
                     or add the plugin to the image and to KONG_PLUGINS, or take it out of Kong's configuration";
 /// Time limit for `kong version`.
-const LIMIT: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the command wrote to its standard error, except about requests: clients choose parts of that.
 #[derive(Debug)]
@@ -44,94 +47,110 @@ impl Stderr {
         )))
     }
 
-    fn lines_with(&self, words: &[&str]) -> impl Iterator<Item = &str> {
+    fn lines_with(&self, phrases: &[&str]) -> impl Iterator<Item = &str> {
         self.0
             .lines()
-            .filter(move |line| words.iter().any(|words| line.contains(words)))
+            .filter(move |line| phrases.iter().any(|phrase| line.contains(phrase)))
     }
 
     /// How many lines say that a plugin is missing or broken.
-    pub fn complaints(&self) -> usize {
-        self.lines_with(&MISSING).count() + self.lines_with(&BROKEN).count()
+    pub fn count_plugin_errors(&self) -> usize {
+        self.lines_with(&MISSING_PLUGIN_PHRASES).count()
+            + self.lines_with(&BROKEN_PLUGIN_PHRASES).count()
     }
 
-    fn missing(&self) -> BTreeSet<String> {
-        self.lines_with(&MISSING).filter_map(subject).collect()
+    fn missing_plugins(&self) -> BTreeSet<String> {
+        self.lines_with(&MISSING_PLUGIN_PHRASES)
+            .filter_map(subject)
+            .collect()
     }
 
-    /// Kong's last error, and the plugin that it is about.
-    fn culprit(&self, plugins: &WantedPlugins) -> Option<(String, String)> {
-        let words = kong_messages::sentence(&self.0);
-        let by_directive = || {
-            let directive = words.split_once(" directive ")?;
-            let is_named = |key: &str| {
-                [directive.0, directive.1]
-                    .into_iter()
-                    .filter_map(quoted)
-                    .any(|name| key.ends_with(name))
-            };
-            let owner = plugins
-                .listed
-                .iter()
-                .find(|(_, release)| release.sets().any(|setting| is_named(&setting.key)));
-            owner.map(|(name, _)| name.to_string())
-        };
-        let plugin = subject(&words).or_else(by_directive)?;
-        Some((words, plugin))
+    /// Finds the plugin that Kong's last error is about.
+    fn find_culprit(&self, plugins: &WantedPlugins) -> Option<Culprit> {
+        let message = kong_messages::sentence(&self.0);
+        let plugin = subject(&message).or_else(|| find_directive_owner(&message, plugins))?;
+        Some(Culprit { plugin, message })
     }
 }
 
+/// The plugin that made the start fail.
+struct Culprit {
+    plugin: String,
+    /// Kong's last error.
+    message: String,
+}
+
+/// Finds the plugin that sets the nginx directive which `message` is about.
+fn find_directive_owner(message: &str, plugins: &WantedPlugins) -> Option<String> {
+    // nginx quotes the name either before or after the word "directive".
+    let (before, after) = message.split_once(" directive ")?;
+    let directives: Vec<&str> = [before, after]
+        .into_iter()
+        .filter_map(first_quoted)
+        .collect();
+    let (plugin, _) = plugins.listed.iter().find(|(_, release)| {
+        release
+            .sets()
+            .any(|setting| directives.iter().any(|name| setting.key.ends_with(name)))
+    })?;
+    Some(plugin.to_string())
+}
+
 /// The first text in double quotes.
-fn quoted(text: &str) -> Option<&str> {
+fn first_quoted(text: &str) -> Option<&str> {
     text.split('"').nth(1).filter(|name| !name.is_empty())
 }
 
 /// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as its last line.
 pub async fn explain(config: &Config, prepared: &Prepared, stderr: &Stderr) {
-    if let Some((words, plugin)) = stderr.culprit(&prepared.plugins) {
-        let release = prepared
-            .plugins
-            .listed
-            .iter()
-            .find(|(name, _)| name.as_str() == plugin);
-        let is_missing = stderr.missing().contains(&plugin);
-        let code = if is_missing {
-            Code::IN_USE_NOT_ENABLED
-        } else {
-            kong_messages::load_failure_code(&words, Code::START_FAILED)
-        };
-        let report = pb::FailedStartRequest {
-            boot: None,
-            kong_version: kong_version(config).await.unwrap_or_default(),
-            digest: release
-                .map(|(_, release)| release.digest.to_string())
-                .unwrap_or_default(),
-            failure: Some(pb::Failure {
-                code: code.into(),
-                message: quote(&words),
-            }),
-            plugin,
-        };
-        match unregistered::report(config, &report).await {
-            Ok(()) => tracing::error!(
-                hint = "kctl status",
-                "{}: Kong does not start because of {}",
-                Code::START_FAILED,
-                report.plugin
-            ),
-            Err(fault) => {
-                tracing::warn!(%fault, "cannot report that Kong does not start because of {}", report.plugin)
-            }
-        }
+    if let Some(culprit) = stderr.find_culprit(&prepared.plugins) {
+        report_culprit(config, prepared, stderr, culprit).await;
     }
-
     if prepared.is_incomplete {
         log_missing(stderr);
     }
 }
 
+async fn report_culprit(config: &Config, prepared: &Prepared, stderr: &Stderr, culprit: Culprit) {
+    let Culprit { plugin, message } = culprit;
+    let release = prepared
+        .plugins
+        .listed
+        .iter()
+        .find(|(name, _)| name.as_str() == plugin);
+    let is_missing = stderr.missing_plugins().contains(&plugin);
+    let code = if is_missing {
+        Code::IN_USE_NOT_ENABLED
+    } else {
+        kong_messages::load_failure_code(&message, Code::START_FAILED)
+    };
+    let report = pb::FailedStartRequest {
+        boot: None,
+        kong_version: read_kong_version(config).await.unwrap_or_default(),
+        digest: release
+            .map(|(_, release)| release.digest.to_string())
+            .unwrap_or_default(),
+        failure: Some(pb::Failure {
+            code: code.into(),
+            message: quote(&message),
+        }),
+        plugin,
+    };
+    match unregistered::report_failed_start(config, &report).await {
+        Ok(()) => tracing::error!(
+            hint = "kctl status",
+            "{}: Kong does not start because of {}",
+            Code::START_FAILED,
+            report.plugin
+        ),
+        Err(fault) => {
+            tracing::warn!(%fault, "cannot report that Kong does not start because of {}", report.plugin)
+        }
+    }
+}
+
 fn log_missing(stderr: &Stderr) {
-    let names = Vec::from_iter(stderr.missing()).join(", ");
+    let names = Vec::from_iter(stderr.missing_plugins()).join(", ");
     if names.is_empty() {
         tracing::warn!(
             "the command failed, and it may have lacked some of the group's plugins; its own error is above"
@@ -145,10 +164,11 @@ fn log_missing(stderr: &Stderr) {
     }
 }
 
-async fn kong_version(config: &Config) -> Option<String> {
-    let ended = Cli::new(&config.kong().ok()?.bin, Identity::own().into())
-        .run(&["version"], &Environment::new(), LIMIT)
+async fn read_kong_version(config: &Config) -> Option<String> {
+    let cli = Cli::new(&config.kong().ok()?.bin, Identity::own().into());
+    let output = cli
+        .run(&["version"], &Environment::new(), VERSION_TIMEOUT)
         .await
         .ok()?;
-    Some(Dialect::of(&ended.stdout).ok()?.version.to_string())
+    Some(Dialect::of(&output.stdout).ok()?.version.to_string())
 }

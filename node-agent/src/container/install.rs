@@ -20,6 +20,8 @@ use crate::gateway::process::start_environment::Variables;
 pub const BASH_ENV: &str = "BASH_ENV";
 const EXECUTABLE: &str = "kctl";
 const HOOK: &str = "hook";
+/// The exit code for a wrong command line, as in `sysexits.h`.
+const EX_USAGE: u8 = 64;
 
 /// The command line of `copy-to`.
 pub fn command(daemon: Daemon) -> Command {
@@ -41,7 +43,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
         Ok(args) => args,
         Err(usage) => {
             let _closed = usage.print();
-            return ExitCode::from(if usage.use_stderr() { 64 } else { 0 });
+            return ExitCode::from(if usage.use_stderr() { EX_USAGE } else { 0 });
         }
     };
 
@@ -67,12 +69,12 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 fn copy_to(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     make_directories(&dir)?;
-    place(&dir, EXECUTABLE, File::open("/proc/self/exe")?, 0o755)?;
-    place(&dir, HOOK, hook().as_bytes(), 0o644)
+    replace_file(&dir, EXECUTABLE, File::open("/proc/self/exe")?, 0o755)?;
+    replace_file(&dir, HOOK, hook_script().as_bytes(), 0o644)
 }
 
 /// Replaces the file by a rename, because a running executable cannot be written.
-fn place(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Result<()> {
+fn replace_file(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
     io::copy(&mut content, file.as_file_mut())?;
     file.as_file()
@@ -82,7 +84,7 @@ fn place(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Resul
 }
 
 /// The hook finds the executable beside itself, so Kong's container may mount the volume anywhere.
-fn hook() -> String {
+fn hook_script() -> String {
     let entrypoints = ENTRYPOINTS.join(" | ");
     format!(
         r#"# Written by `kctl node-agent copy-to`. With {BASH_ENV} set to this file, Kong's entrypoint runs under kctl.
@@ -98,8 +100,9 @@ esac
 
 /// The directory of this executable, if `copy-to` put it there.
 pub fn own_directory() -> Option<PathBuf> {
-    let own = std::env::current_exe().ok()?;
-    own.parent()
+    let executable = std::env::current_exe().ok()?;
+    executable
+        .parent()
         .filter(|dir| is_installed(dir))
         .map(Path::to_owned)
 }

@@ -1,4 +1,7 @@
-//! Reads the container's command: whether it is a node, and where it puts Kong's files.
+//! Parses the container's command line, such as `/docker-entrypoint.sh kong docker-start`.
+//!
+//! It tells whether the container is a node (it runs Kong in the foreground), and which kong.conf,
+//! prefix and nginx template Kong will use.
 #![deny(clippy::disallowed_methods)]
 
 use std::ffi::{OsStr, OsString};
@@ -24,6 +27,7 @@ pub struct Invocation {
     pub template: Option<PathBuf>,
 }
 
+/// Kong's subcommand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Verb {
     DockerStart,
@@ -34,28 +38,13 @@ enum Verb {
 
 impl Invocation {
     pub fn of(words: &[OsString]) -> Self {
-        let name = |word: &OsString| {
-            Path::new(word)
-                .file_name()
-                .and_then(OsStr::to_str)
-                .map(str::to_owned)
-        };
-        // An earlier `kong` may be the user for `su-exec` or `gosu`.
-        let is_kong = |word: &OsString| name(word).is_some_and(|name| name == "kong");
-        let starts = |pair: &[OsString]| {
-            is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start")
-        };
-        let Some(at) = words
-            .windows(2)
-            .position(starts)
-            .or_else(|| words.iter().position(is_kong))
-        else {
+        let Some(index) = find_kong(words) else {
             return Self::default();
         };
 
-        let before = &words[..at];
-        let kong = &words[at];
-        let args = &words[at + 1..];
+        let before = &words[..index];
+        let kong = &words[index];
+        let args = &words[index + 1..];
         Self {
             verb: match args.first().and_then(|verb| verb.to_str()) {
                 Some("docker-start") => Verb::DockerStart,
@@ -64,12 +53,12 @@ impl Invocation {
             },
             has_entrypoint: before
                 .iter()
-                .filter_map(name)
-                .any(|name| ENTRYPOINTS.contains(&name.as_str())),
+                .filter_map(|word| file_name(word))
+                .any(|name| ENTRYPOINTS.contains(&name)),
             bin: (kong != "kong" && !args.is_empty()).then(|| kong.into()),
-            conf: option(args, &["-c", "--conf"]),
-            prefix: option(args, &["-p", "--prefix"]),
-            template: option(args, &[TEMPLATE]),
+            conf: find_option(args, &["-c", "--conf"]),
+            prefix: find_option(args, &["-p", "--prefix"]),
+            template: find_option(args, &[TEMPLATE]),
         }
     }
 
@@ -90,27 +79,45 @@ impl Invocation {
         }
     }
 
+    /// The prefix that Kong will use: from its option, else from its settings, else the default.
     pub fn prefix(&self, kong: &KongSettings) -> PathBuf {
-        let set = match self.verb {
+        let setting = match self.verb {
             // The entrypoint ignores the prefix in kong.conf.
             Verb::DockerStart => kong.variable("prefix"),
             Verb::Start | Verb::Other => kong.get("prefix"),
         };
         self.prefix
             .clone()
-            .or(set.map(PathBuf::from))
+            .or(setting.map(PathBuf::from))
             .unwrap_or_else(|| locate::PREFIX.into())
     }
 }
 
-/// The value of the last option with one of these names.
-fn option(args: &[OsString], names: &[&str]) -> Option<PathBuf> {
-    args.iter().enumerate().rev().find_map(|(at, word)| {
-        match names
+/// Finds the index of Kong's executable in the command line.
+fn find_kong(words: &[OsString]) -> Option<usize> {
+    // Prefer a `kong` that starts. An earlier one may be the user for `su-exec` or `gosu`.
+    words
+        .windows(2)
+        .position(|pair| is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start"))
+        .or_else(|| words.iter().position(|word| is_kong(word)))
+}
+
+fn is_kong(word: &OsStr) -> bool {
+    file_name(word) == Some("kong")
+}
+
+fn file_name(word: &OsStr) -> Option<&str> {
+    Path::new(word).file_name()?.to_str()
+}
+
+/// The value of the last option with one of these names: `NAME VALUE` or `NAME=VALUE`.
+fn find_option(args: &[OsString], names: &[&str]) -> Option<PathBuf> {
+    args.iter().enumerate().rev().find_map(|(index, word)| {
+        let after_name = names
             .iter()
-            .find_map(|name| word.as_bytes().strip_prefix(name.as_bytes()))?
-        {
-            [] => args.get(at + 1).map(PathBuf::from),
+            .find_map(|name| word.as_bytes().strip_prefix(name.as_bytes()))?;
+        match after_name {
+            [] => args.get(index + 1).map(PathBuf::from),
             [b'=', value @ ..] => Some(OsStr::from_bytes(value).into()),
             _ => None,
         }
@@ -179,9 +186,8 @@ mod tests {
             "tini -p SIGTERM -- /opt/kong start --nginx-conf-flags x --nginx-conf t -c k",
         );
         assert_eq!(found.bin, Some("/opt/kong".into()));
-        assert_eq!(
-            (found.conf, found.template, found.prefix),
-            (Some("k".into()), Some("t".into()), None)
-        );
+        assert_eq!(found.conf, Some("k".into()));
+        assert_eq!(found.template, Some("t".into()));
+        assert_eq!(found.prefix, None);
     }
 }

@@ -1,4 +1,5 @@
-//! Runs a job whose plugins are incomplete or do not load.
+//! Watches a job whose plugins are incomplete or do not load. A job is a container's command that
+//! does not run Kong in the foreground.
 //!
 //! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db` in Kong's chart does, would
 //! fail forever, even after the members have returned or the plugin was replaced. So `run` ends it, and its next start asks the
@@ -22,11 +23,12 @@ use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
 use crate::gateway::{WantedPlugins, process};
 
-const TICK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const ATTEMPT_DURATION: Duration = Duration::from_secs(2);
 
-/// Returns the exit code of the command.
+/// Runs the job and forwards signals to it. Ends it if it retries a Kong that fails because of a
+/// plugin. Returns its exit code.
 ///
 /// # Errors
 /// As [`supervisor::spawn`].
@@ -35,17 +37,17 @@ pub async fn run(
     directory: &Directory,
     mut signals: Signals,
 ) -> Result<i32, Fault> {
-    let (job, stderr) = supervisor::spawn(command, directory, &[Stream::Error])?;
+    let (job, output_threads) = supervisor::spawn(command, directory, &[Stream::Error])?;
     let stderr_copy = &directory.copy_of(Stream::Error);
-    let mut mentions = 0;
-    let mut first_mention = None;
+    let mut error_count = 0;
+    let mut first_error_at = None;
     let code = 'running: loop {
         // Both arms are cancel-safe.
         tokio::select! {
             signal = signals.next() => if signal != Signal::CHILD {
                 process::signal(job.as_raw_pid(), signal);
             },
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             if pid == job {
@@ -53,8 +55,12 @@ pub async fn run(
             }
         }
 
-        let before = std::mem::replace(&mut mentions, Stderr::read(stderr_copy).complaints());
-        if mentions > before && first_mention.get_or_insert_with(Instant::now).elapsed() > ATTEMPT {
+        let previous_count = error_count;
+        error_count = Stderr::read(stderr_copy).count_plugin_errors();
+        if error_count <= previous_count {
+            continue;
+        }
+        if first_error_at.get_or_insert_with(Instant::now).elapsed() > ATTEMPT_DURATION {
             tracing::warn!(
                 "ending the command, because it retries a Kong that lacks a plugin or cannot load one"
             );
@@ -62,23 +68,28 @@ pub async fn run(
         }
     };
 
-    output::flush(&stderr).await;
+    output::flush(&output_threads).await;
     Ok(code)
 }
 
-/// Whether Kong's parser fails with these plugins. Only then is the job watched; any other replaces `run`.
-pub async fn may_not_load(
+/// Whether Kong fails to load these plugins, and names one of them. A job whose plugins are
+/// complete is watched only then.
+pub async fn fails_to_load(
     config: &Config,
     settings: &KongSettings,
     plugins: &WantedPlugins,
 ) -> bool {
-    let Some(located) = config.kong().ok().filter(|_| !plugins.listed.is_empty()) else {
+    let Ok(kong_config) = config.kong() else {
         return false;
     };
-    let mut own = start_environment::own();
-    own.retain(|name, _| !settings.moved().contains(name));
-    match Kong::beside(located, Limits::default())
-        .test_load(plugins, &own)
+    if plugins.listed.is_empty() {
+        return false;
+    }
+
+    let mut environment = start_environment::own();
+    environment.retain(|name, _| !settings.moved_variables().contains(name));
+    match Kong::beside(kong_config, Limits::default())
+        .test_load(plugins, &environment)
         .await
     {
         LoadVerdict::Loads => false,

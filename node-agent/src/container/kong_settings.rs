@@ -28,6 +28,7 @@ pub struct KongSettings {
     /// The user's file, with the values of the moved variables.
     conf: KongConf,
     variables: Variables,
+    /// The names of the variables whose values have moved into `conf`.
     moved: BTreeSet<String>,
 }
 
@@ -40,19 +41,23 @@ impl KongSettings {
         let conf = conf.or_else(|| Some(locate::conf()).filter(|usual| usual.exists()));
         let text = conf.as_deref().map(read).transpose()?.unwrap_or_default();
 
-        // Other secrets stay with Kong's entrypoint. The agent takes them from the prefix, as on any node.
+        // Resolve `KONG_…_FILE` only for the settings that `run` needs. Kong's entrypoint resolves
+        // the other secrets, and the agent takes them from the prefix, as on any node.
         let mut variables = variables.clone();
         for name in EDITED
             .into_iter()
             .chain(["prefix"])
             .map(effective::variable)
         {
-            let value = super::settings::value_or_file(&variables, &name)?;
-            variables.extend(value.map(|value| (name, value)));
+            if let Some(value) = super::settings::value_or_file(&variables, &name)? {
+                variables.insert(name, value);
+            }
         }
         Self::new(&text, variables)
     }
 
+    /// Parses the `text` of kong.conf, and moves the variables that kctl may change into it.
+    ///
     /// # Errors
     /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
@@ -75,10 +80,10 @@ impl KongSettings {
                 // Kong accepts a list over several lines, as YAML's block scalars make them.
                 let line: String = value.lines().map(str::trim).collect();
                 conf = conf.with_value(&key, &line).map_err(fault)?;
-            } else if may_be_needed(&key)
-                && let Ok(with) = conf.with_value(&key, value)
+            } else if may_be_changed_for_plugin(&key)
+                && let Ok(updated_conf) = conf.with_value(&key, value)
             {
-                conf = with;
+                conf = updated_conf;
                 moved.insert(name.clone());
             }
         }
@@ -109,7 +114,7 @@ impl KongSettings {
     }
 
     /// Names of the variables that the copy replaces.
-    pub fn moved(&self) -> &BTreeSet<String> {
+    pub fn moved_variables(&self) -> &BTreeSet<String> {
         &self.moved
     }
 
@@ -117,31 +122,31 @@ impl KongSettings {
     ///
     /// # Errors
     /// Those of reading the file.
-    pub fn to_start_with(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
+    pub fn start_variables(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
-        let keys = EDITED
-            .into_iter()
-            .map(str::to_owned)
-            .chain(edited.own_nginx_keys());
+        let mut keys = Vec::from(EDITED.map(str::to_owned));
+        keys.extend(edited.own_nginx_keys());
         let has_servers = !edited.own_servers().is_empty();
-        let keys = keys.chain(
-            edited
-                .to_map()
-                .into_keys()
-                .filter(|key| servers::is_own_key(key) || (has_servers && key == servers::NAMES)),
-        );
-        let files = EDITED
-            .into_iter()
-            .map(|key| (format!("{}_FILE", effective::variable(key)), None));
-        Ok(keys
-            .map(|key| (effective::variable(&key), edited.get(&key)))
-            .chain(files)
-            .collect())
+        for key in edited.to_map().into_keys() {
+            if servers::is_own_key(&key) || (has_servers && key == servers::NAMES) {
+                keys.push(key);
+            }
+        }
+
+        let mut variables = Vec::new();
+        for key in keys {
+            variables.push((effective::variable(&key), edited.get(&key)));
+        }
+        // The content of these files is part of the values above.
+        for key in EDITED {
+            variables.push((format!("{}_FILE", effective::variable(key)), None));
+        }
+        Ok(variables)
     }
 }
 
 /// Whether a plugin may need kctl to change the setting with this key.
-fn may_be_needed(key: &str) -> bool {
+fn may_be_changed_for_plugin(key: &str) -> bool {
     NginxSetting::new(key, "on").is_ok() || key.starts_with("pluginserver_")
 }
 
@@ -193,7 +198,15 @@ mod tests {
                 "plugins=bundled,mine"
             ]
         );
-        assert!(settings.moved().contains("KONG_NGINX_HTTP_LUA_SHARED_DICT"));
-        assert!(!settings.moved().contains("KONG_NGINX_PROXY_ADD_HEADER"));
+        assert!(
+            settings
+                .moved_variables()
+                .contains("KONG_NGINX_HTTP_LUA_SHARED_DICT")
+        );
+        assert!(
+            !settings
+                .moved_variables()
+                .contains("KONG_NGINX_PROXY_ADD_HEADER")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Passes a standard stream of Kong on, and keeps its end in a file that the agent reads like any log.
+//! Forwards a standard stream of Kong to the container's log, and copies its newest part to a file
+//! that the agent reads like any log.
 //!
 //! Kong never waits for the agent or for the disk: if the file is slow, the copy loses text.
 
@@ -16,15 +17,15 @@ use rustix::fs::Mode;
 use crate::gateway::process::supervised::Stream;
 
 /// The capacity of a pipe.
-const CHUNK: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks that may wait for the disk.
-const QUEUE: usize = 256;
+const QUEUE_CHUNKS: usize = 256;
 /// The copy is rotated at this size. One former file stays.
-const ROTATE_AT: usize = 4 << 20;
+const ROTATE_AT_BYTES: usize = 4 << 20;
 /// Pause while the container's own stream is full and does not block.
-const RETRY: Duration = Duration::from_millis(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// How long the rest of the stream may take at the end.
-const FLUSH: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the pipe for Kong, and the thread that ends when it has passed on and copied all of it.
 ///
@@ -35,35 +36,36 @@ pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()
     // nginx opens the stream again, perhaps after an entrypoint has changed the user.
     rustix::fs::fchmod(&writer, Mode::from_raw_mode(0o622))?;
     // Not `io::stderr()` itself, whose lock the supervisor's own log needs.
-    let onward = File::from(match stream {
+    let container_stream = File::from(match stream {
         Stream::Output => io::stdout().as_fd().try_clone_to_owned()?,
         Stream::Error => io::stderr().as_fd().try_clone_to_owned()?,
     });
 
     let mut copy = RotatingFile::create(copy.to_owned())?;
-    let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE);
-    let copying = thread::Builder::new().spawn(move || {
+    let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE_CHUNKS);
+    let copy_thread = thread::Builder::new().spawn(move || {
         // After a full disk, the next chunk may fit again.
         chunks.iter().for_each(|chunk| drop(copy.append(&chunk)));
     })?;
-    let passing = thread::Builder::new().spawn(move || {
-        pass_on(reader, onward, &queue);
+    let forward_thread = thread::Builder::new().spawn(move || {
+        forward(reader, container_stream, &queue);
         drop(queue);
-        let _panicked = copying.join();
+        let _panicked = copy_thread.join();
     })?;
-    Ok((writer, passing))
+    Ok((writer, forward_thread))
 }
 
 /// Waits a moment for the threads of [`tee`].
 pub async fn flush(threads: &[JoinHandle<()>]) {
-    let deadline = Instant::now() + FLUSH;
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
     while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < deadline {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-fn pass_on(mut pipe: PipeReader, mut onward: File, queue: &SyncSender<Vec<u8>>) {
-    let mut buffer = vec![0; CHUNK];
+/// Writes everything from `pipe` to the container's stream, and queues it for the copy.
+fn forward(mut pipe: PipeReader, mut container_stream: File, queue: &SyncSender<Vec<u8>>) {
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let mut chunk = match pipe.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -73,14 +75,14 @@ fn pass_on(mut pipe: PipeReader, mut onward: File, queue: &SyncSender<Vec<u8>>) 
         let _full = queue.try_send(chunk.to_vec());
 
         while !chunk.is_empty() {
-            match onward.write(chunk) {
+            match container_stream.write(chunk) {
                 Err(error)
                     if matches!(
                         error.kind(),
                         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
                     ) =>
                 {
-                    thread::sleep(RETRY);
+                    thread::sleep(RETRY_PAUSE);
                 }
                 // Nobody reads the container's log. Kong must still be able to write.
                 Ok(0) | Err(_) => break,
@@ -113,19 +115,19 @@ impl RotatingFile {
     }
 
     fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
-        if self.size + chunk.len() <= ROTATE_AT {
+        if self.size + chunk.len() <= ROTATE_AT_BYTES {
             return self.write(chunk);
         }
 
         // End the file with a whole line, if the chunk has the end of one.
-        let whole = chunk
+        let line_end = chunk
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |at| at + 1);
-        let _full = self.write(&chunk[..whole]);
+        let _full = self.write(&chunk[..line_end]);
         let _deleted = fs::rename(&self.path, self.path.with_extension("log.1"));
         *self = Self::create(self.path.clone())?;
-        self.write(&chunk[whole..])
+        self.write(&chunk[line_end..])
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -146,17 +148,16 @@ mod tests {
             .map(|number| format!("{number:099}\n"))
             .collect();
         text.as_bytes()
-            .chunks(CHUNK)
+            .chunks(CHUNK_BYTES)
             .for_each(|chunk| copy.append(chunk).unwrap());
 
         let files = ["stderr.log.1", "stderr.log"]
             .map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
-        assert!(
-            files
-                .iter()
-                .all(|file| file.len() <= ROTATE_AT + CHUNK && file.len() % 100 == 0)
-        );
+        for file in &files {
+            assert!(file.len() <= ROTATE_AT_BYTES + CHUNK_BYTES);
+            assert_eq!(file.len() % 100, 0, "every line has 100 bytes");
+        }
         assert!(text.ends_with(&files.concat()));
     }
 }

@@ -1,4 +1,7 @@
-//! Makes the agent's configuration from `KCTL_…` variables, over an optional file.
+//! Builds the agent's configuration in a container.
+//!
+//! Options of the command line override `KCTL_…` variables, and these override an optional TOML
+//! file. `run` adds the paths of its own directory, and writes the result for the agent to read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,9 +23,9 @@ use crate::gateway::process::start_environment::Variables;
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.
-const WAIT: Duration = Duration::from_secs(30);
+const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each of its containers.
-const SHORT_WAIT: Duration = Duration::from_secs(5);
+const BEST_EFFORT_WAIT: Duration = Duration::from_secs(5);
 /// The same with a fallback, with which little is lost.
 const FALLBACK_WAIT: Duration = Duration::from_secs(3);
 
@@ -54,94 +57,34 @@ impl Settings {
     /// # Errors
     /// `CONFIG_INVALID`, `TOKEN_MISTYPED`, `ADDRESS_INVALID`, `INSECURE_ADDRESS`.
     pub fn read(options: &Options, variables: &Variables) -> Result<Self, Fault> {
-        let mut keys = options
-            .file
-            .as_deref()
-            .map(table)
-            .transpose()?
-            .unwrap_or_default();
-        let get = |name: &str| {
-            variables
-                .get(name)
-                .map(|value| value.trim())
-                .filter(|value| !value.is_empty())
+        let mut keys = match &options.file {
+            Some(file) => read_table(file)?,
+            None => Table::new(),
         };
-
         keys.insert("ephemeral".into(), true.into());
-        if let Some(node) = get("KCTL_NODE") {
-            node.parse::<NodeId>()
-                .map_err(|why| invalid(format!("KCTL_NODE: {}", why.message)))?;
-            keys.insert("node".into(), node.into());
-        }
-        if let Some(group) = get("KCTL_GROUP") {
-            group
-                .parse::<GroupName>()
-                .map_err(|why| invalid(format!("KCTL_GROUP: {}", why.message)))?;
-            keys.insert("group".into(), group.into());
-        }
-        if let Some(after) = get("KCTL_FORGET_AFTER") {
-            config::duration(after).map_err(|why| invalid(format!("KCTL_FORGET_AFTER: {why}")))?;
-            keys.insert("forget_after".into(), after.into());
-        }
-        if let Some(insecure) = get("KCTL_INSECURE") {
-            keys.insert("insecure".into(), switch("KCTL_INSECURE", insecure)?.into());
-        }
-        if let Some(servers) = get("KCTL_SERVER") {
-            let is_insecure = keys
-                .get("insecure")
-                .and_then(Value::as_bool)
-                .unwrap_or_default();
-            let urls: Vec<&str> = servers
-                .split(',')
-                .map(str::trim)
-                .filter(|url| !url.is_empty())
-                .collect();
-            urls.iter().try_for_each(|url| endpoint::check_dial(url, is_insecure)).map_err(|fault| {
-                fault.hint(
-                    "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, KCTL_INSECURE=true",
-                )
-            })?;
-            keys.insert("control_plane".into(), urls.into());
-        }
+        apply_variables(&mut keys, variables)?;
 
-        let best_effort = get("KCTL_BEST_EFFORT")
-            .map(|value| switch("KCTL_BEST_EFFORT", value))
-            .transpose()?;
-        let best_effort = options.best_effort || best_effort.unwrap_or_default();
-        // Every start reads it, so that a mistake shows before an outage does. It keeps no container from starting.
-        let warn = |fault: &Fault| tracing::warn!(hint = fault.hint, "KCTL_FALLBACK_DIR: {fault}");
-        let fallback = get("KCTL_FALLBACK_DIR")
-            .and_then(|dir| Fallback::read(dir.as_ref()).inspect_err(warn).ok());
-        let wait = get("KCTL_WAIT").map(config::duration).transpose();
-        let wait = wait.map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
-        let wait = options
-            .wait
-            .or(wait)
-            .or(fallback.as_ref().map(|_| FALLBACK_WAIT))
-            .unwrap_or(if best_effort { SHORT_WAIT } else { WAIT });
+        let best_effort_variable = match non_empty(variables, "KCTL_BEST_EFFORT") {
+            Some(value) => parse_bool("KCTL_BEST_EFFORT", value)?,
+            None => false,
+        };
+        let best_effort = options.best_effort || best_effort_variable;
+        let fallback = read_fallback(variables);
 
-        let written = keys
-            .remove("join_token")
-            .and_then(|token| token.as_str().map(str::to_owned));
-        let given = options
-            .join_token
-            .clone()
-            .filter(|token| !token.trim().is_empty());
-        let mounted = value_or_file(variables, JOIN_TOKEN)?;
-        let join_token = given
-            .or(mounted)
-            .or(written)
-            .map(|token| token.trim().to_owned());
-        match &join_token {
-            Some(token) => drop(token.parse::<Token>()?),
-            None if keys.contains_key("control_plane") => {}
-            None => {
-                return Err(
-                    invalid("neither KCTL_JOIN_TOKEN nor KCTL_SERVER is set".into())
-                        .hint("on a machine with kctl: kctl node token create --uses unlimited"),
-                );
-            }
-        }
+        let default_wait = if fallback.is_some() {
+            FALLBACK_WAIT
+        } else if best_effort {
+            BEST_EFFORT_WAIT
+        } else {
+            DEFAULT_WAIT
+        };
+        let wait_variable = non_empty(variables, "KCTL_WAIT")
+            .map(config::duration)
+            .transpose()
+            .map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
+        let wait = options.wait.or(wait_variable).unwrap_or(default_wait);
+
+        let join_token = take_join_token(&mut keys, options, variables)?;
         Ok(Self {
             keys,
             join_token,
@@ -177,21 +120,23 @@ impl Settings {
             origin,
             ..
         } = self;
-        keys.entry("state_dir").or_insert(path(&directory.state())?);
-        keys.entry("lua_dir").or_insert(path(&directory.lua())?);
+        keys.entry("state_dir")
+            .or_insert(path_value(&directory.state())?);
+        keys.entry("lua_dir")
+            .or_insert(path_value(&directory.lua())?);
 
         // `Config::parse` rejects a `kong` that is not a table.
         if let Value::Table(kong) = keys.entry("kong").or_insert(Table::new().into()) {
-            kong.insert("conf".into(), path(&directory.kong_conf())?);
-            kong.entry("prefix").or_insert(path(prefix)?);
+            kong.insert("conf".into(), path_value(&directory.kong_conf())?);
+            kong.entry("prefix").or_insert(path_value(prefix)?);
             if let Some(template) = &invocation.template {
-                kong.insert("nginx_conf".into(), path(template)?);
+                kong.insert("nginx_conf".into(), path_value(template)?);
             }
             if !kong.contains_key("bin") {
                 let bin = invocation.bin.clone().map_or_else(locate::bin, Ok);
                 let bin =
                     bin.map_err(|fault| fault.hint("run this in a container of Kong's image"))?;
-                kong.insert("bin".into(), path(&bin)?);
+                kong.insert("bin".into(), path_value(&bin)?);
             }
         }
 
@@ -213,6 +158,94 @@ impl Settings {
     }
 }
 
+/// Validates the variables that stand for keys of the agent's configuration, and sets these keys.
+fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault> {
+    if let Some(node) = non_empty(variables, "KCTL_NODE") {
+        node.parse::<NodeId>()
+            .map_err(|why| invalid(format!("KCTL_NODE: {}", why.message)))?;
+        keys.insert("node".into(), node.into());
+    }
+    if let Some(group) = non_empty(variables, "KCTL_GROUP") {
+        group
+            .parse::<GroupName>()
+            .map_err(|why| invalid(format!("KCTL_GROUP: {}", why.message)))?;
+        keys.insert("group".into(), group.into());
+    }
+    if let Some(after) = non_empty(variables, "KCTL_FORGET_AFTER") {
+        config::duration(after).map_err(|why| invalid(format!("KCTL_FORGET_AFTER: {why}")))?;
+        keys.insert("forget_after".into(), after.into());
+    }
+    if let Some(insecure) = non_empty(variables, "KCTL_INSECURE") {
+        keys.insert(
+            "insecure".into(),
+            parse_bool("KCTL_INSECURE", insecure)?.into(),
+        );
+    }
+    if let Some(servers) = non_empty(variables, "KCTL_SERVER") {
+        let is_insecure = keys
+            .get("insecure")
+            .and_then(Value::as_bool)
+            .unwrap_or_default();
+        let urls: Vec<&str> = servers
+            .split(',')
+            .map(str::trim)
+            .filter(|url| !url.is_empty())
+            .collect();
+        let hint = "set KCTL_SERVER=https://HOST:PORT; for http:// in a trusted network, KCTL_INSECURE=true";
+        for url in &urls {
+            endpoint::check_dial(url, is_insecure).map_err(|fault| fault.hint(hint))?;
+        }
+        keys.insert("control_plane".into(), urls.into());
+    }
+    Ok(())
+}
+
+/// Reads the fallback directory. Every start does so, so that a mistake shows before an outage
+/// does. A broken fallback keeps no container from starting.
+fn read_fallback(variables: &Variables) -> Option<Fallback> {
+    let dir = non_empty(variables, "KCTL_FALLBACK_DIR")?;
+    Fallback::read(dir.as_ref())
+        .inspect_err(|fault| tracing::warn!(hint = fault.hint, "KCTL_FALLBACK_DIR: {fault}"))
+        .ok()
+}
+
+/// Finds and validates the join token. Removes it from `keys`, which are written to the disk.
+fn take_join_token(
+    keys: &mut Table,
+    options: &Options,
+    variables: &Variables,
+) -> Result<Option<String>, Fault> {
+    let from_file = keys
+        .remove("join_token")
+        .and_then(|token| token.as_str().map(str::to_owned));
+    let from_option = options
+        .join_token
+        .clone()
+        .filter(|token| !token.trim().is_empty());
+    let from_variable = value_or_file(variables, JOIN_TOKEN)?;
+
+    match from_option.or(from_variable).or(from_file) {
+        Some(token) => {
+            let token = token.trim();
+            token.parse::<Token>()?;
+            Ok(Some(token.to_owned()))
+        }
+        None if keys.contains_key("control_plane") => Ok(None),
+        None => Err(
+            invalid("neither KCTL_JOIN_TOKEN nor KCTL_SERVER is set".into())
+                .hint("on a machine with kctl: kctl node token create --uses unlimited"),
+        ),
+    }
+}
+
+/// The trimmed value of a variable, unless it is empty.
+fn non_empty<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+    variables
+        .get(name)
+        .map(|value| value.trim())
+        .filter(|value| !value.is_empty())
+}
+
 /// The value of the variable `name`, or the content of the file that `NAME_FILE` names. An empty value counts as none.
 ///
 /// # Errors
@@ -232,7 +265,7 @@ pub fn value_or_file(variables: &Variables, name: &str) -> Result<Option<String>
     }
 }
 
-fn switch(name: &str, value: &str) -> Result<bool, Fault> {
+fn parse_bool(name: &str, value: &str) -> Result<bool, Fault> {
     match value.to_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Ok(true),
         "false" | "0" | "no" | "off" => Ok(false),
@@ -240,7 +273,7 @@ fn switch(name: &str, value: &str) -> Result<bool, Fault> {
     }
 }
 
-fn table(file: &Path) -> Result<Table, Fault> {
+fn read_table(file: &Path) -> Result<Table, Fault> {
     let shown = file.display();
     let text = fs::read_to_string(file)
         .map_err(|error| invalid(format!("cannot read {shown}: {error}")))?;
@@ -249,11 +282,11 @@ fn table(file: &Path) -> Result<Table, Fault> {
 }
 
 /// The absolute path, without a slash at its end.
-fn path(path: &Path) -> Result<Value, Fault> {
-    let whole = std::path::absolute(path)
+fn path_value(path: &Path) -> Result<Value, Fault> {
+    let absolute = std::path::absolute(path)
         .ok()
-        .map(|whole| whole.components().collect::<PathBuf>());
-    let text = whole.and_then(|whole| whole.to_str().map(Value::from));
+        .map(|absolute| absolute.components().collect::<PathBuf>());
+    let text = absolute.and_then(|absolute| absolute.to_str().map(Value::from));
     text.ok_or_else(|| invalid(format!("{path:?} is empty or not UTF-8")))
 }
 

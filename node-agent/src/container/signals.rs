@@ -6,8 +6,8 @@ use kctl_shared::fault::Fault;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
-const STOPS: [Signal; 3] = [Signal::QUIT, Signal::TERM, Signal::INT];
-const OTHERS: [Signal; 5] = [
+const STOP_SIGNALS: [Signal; 3] = [Signal::QUIT, Signal::TERM, Signal::INT];
+const OTHER_SIGNALS: [Signal; 5] = [
     Signal::HUP,
     Signal::USR1,
     Signal::USR2,
@@ -15,17 +15,24 @@ const OTHERS: [Signal; 5] = [
     Signal::CHILD,
 ];
 
+/// Each handled signal, with the stream on which it arrives.
 #[derive(Debug)]
 pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
+    /// Installs the handlers.
+    ///
     /// # Errors
     /// `INTERNAL`.
     pub fn listen() -> Result<Self, Fault> {
         let listen =
             |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        let all: std::io::Result<_> = STOPS.into_iter().chain(OTHERS).map(listen).collect();
-        all.map(Self).map_err(|e| {
+        let streams: std::io::Result<_> = STOP_SIGNALS
+            .into_iter()
+            .chain(OTHER_SIGNALS)
+            .map(listen)
+            .collect();
+        streams.map(Self).map_err(|e| {
             Fault::new(
                 Code::INTERNAL,
                 format!("cannot install a signal handler: {e}"),
@@ -35,13 +42,14 @@ impl Signals {
 
     /// The next signal. Cancel-safe.
     pub async fn next(&mut self) -> Signal {
-        let (_, at, _) =
-            select_all(self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()))).await;
-        self.0[at].0
+        let arrivals = self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()));
+        let (_, index, _) = select_all(arrivals).await;
+        let (signal, _) = self.0[index];
+        signal
     }
 
     /// The next signal that asks to stop; drops all others.
-    pub async fn stop(&mut self) -> Signal {
+    pub async fn next_stop(&mut self) -> Signal {
         loop {
             let signal = self.next().await;
             if is_stop(signal) {
@@ -52,5 +60,5 @@ impl Signals {
 }
 
 pub fn is_stop(signal: Signal) -> bool {
-    STOPS.contains(&signal)
+    STOP_SIGNALS.contains(&signal)
 }

@@ -24,11 +24,11 @@ use crate::goodbye::{self, Ending};
 use crate::guarded;
 
 /// Time between two looks at Kong's processes.
-const TICK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time without a master, the supervisor warns that it may look in the wrong prefix.
 const SLOW_START: Duration = Duration::from_secs(60);
 /// How long the command may outlive the master before the node leaves without its exit code.
-const LINGER: Duration = Duration::from_secs(2);
+const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct Supervisor {
@@ -39,7 +39,9 @@ pub struct Supervisor {
     phase: Phase,
     /// `None` once the node leaves.
     agent: Option<AgentProcess>,
+    /// The task that tells the cluster that the node leaves.
     goodbye: Option<JoinHandle<()>>,
+    /// The threads that forward Kong's standard streams.
     output: Vec<std::thread::JoinHandle<()>>,
 }
 
@@ -92,12 +94,13 @@ impl Supervisor {
         })
     }
 
+    /// Supervises until the command ends, and then cleans up.
     pub async fn run(mut self, mut signals: Signals) -> Exit {
         let code = loop {
             // Both arms are cancel-safe.
             tokio::select! {
                 signal = signals.next() => self.forward(signal),
-                () = tokio::time::sleep(TICK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
             if let Some(code) = self.reap() {
                 break code;
@@ -110,7 +113,8 @@ impl Supervisor {
             Ending::Crashed
         });
 
-        // Workers of a killed master, and commands of the agent. Only the end of process 1 would end them too.
+        // Kill what is left: the workers of a killed master, and commands of the agent. They would
+        // end with this process only if it is process 1.
         descendants().for_each(|pid| process::signal(pid, Signal::KILL));
         if let Some(goodbye) = self.goodbye.take() {
             drop(goodbye.await);
@@ -135,7 +139,7 @@ impl Supervisor {
             self.leave(Ending::Stopped);
         }
 
-        match self.kong() {
+        match self.find_kong() {
             Some(tree) => {
                 self.phase = Phase::Started(Instant::now());
                 process::signal(tree.master.pid, signal);
@@ -145,7 +149,7 @@ impl Supervisor {
                 self.phase = Phase::Cancelled(signal);
                 descendants().for_each(|pid| process::signal(pid, Signal::TERM));
             }
-            // The signal would end the entrypoint.
+            // Drop other signals until the master runs, because they would end the entrypoint.
             None => {}
         }
     }
@@ -157,16 +161,18 @@ impl Supervisor {
             if pid == self.command {
                 code = Some(exit_code(status));
             } else if let Some(agent) = &mut self.agent {
-                agent.reaped(pid, exit_code(status));
+                agent.on_child_exit(pid, exit_code(status));
             }
         }
         code
     }
 
+    /// Checks on Kong's master, and keeps the agent running while the master does.
     fn watch(&mut self) {
-        let Some(tree) = self.kong() else {
+        let Some(tree) = self.find_kong() else {
             return self.watch_without_master();
         };
+        // The master has come up despite a stop signal, so it gets that signal now.
         if let Phase::Cancelled(signal) = self.phase {
             process::signal(tree.master.pid, signal);
         }
@@ -189,20 +195,26 @@ impl Supervisor {
                 );
                 self.phase = Phase::Starting { warn_at: None };
             }
-            Phase::Started(seen) if seen.elapsed() > LINGER => self.leave(Ending::Crashed),
+            Phase::Started(last_seen) if last_seen.elapsed() > EXIT_GRACE_PERIOD => {
+                self.leave(Ending::Crashed)
+            }
             Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started(_) => {}
         }
     }
 
     /// Kong's processes, from its first worker on. Outside a container, the prefix may belong to a Kong that others
     /// started.
-    fn kong(&self) -> Option<ProcessTree> {
-        let has_started = |tree: &ProcessTree| {
-            tree.workers.len() + tree.starting > 0
-                && descendants().any(|pid| pid == tree.master.pid)
-        };
-        ProcessTree::of(&self.prefix)
-            .filter(|tree| matches!(self.phase, Phase::Started(_)) || has_started(tree))
+    fn find_kong(&self) -> Option<ProcessTree> {
+        let tree = ProcessTree::of(&self.prefix)?;
+        if matches!(self.phase, Phase::Started(_)) {
+            return Some(tree);
+        }
+        let has_workers = tree.workers.len() + tree.starting > 0;
+        if has_workers && descendants().any(|pid| pid == tree.master.pid) {
+            Some(tree)
+        } else {
+            None
+        }
     }
 
     /// Ends the agent and says goodbye, unless the node has left already.
@@ -210,10 +222,10 @@ impl Supervisor {
         let Some(agent) = self.agent.take() else {
             return;
         };
-        let killed = agent.kill();
+        let agent_exit = agent.kill();
         let config = self.config.clone();
         self.goodbye = Some(tokio::spawn(async move {
-            killed.await;
+            agent_exit.await;
             goodbye::say(&config, ending).await;
         }));
     }
@@ -228,7 +240,7 @@ pub fn spawn(
     directory: &Directory,
     streams: &[Stream],
 ) -> Result<(Pid, Vec<std::thread::JoinHandle<()>>), Fault> {
-    // Process 1 gets the orphans anyway.
+    // Adopt the command's orphans. Process 1 gets them even if this fails.
     let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
     let mut threads = Vec::new();
     for &stream in streams {
@@ -244,11 +256,11 @@ pub fn spawn(
         threads.push(thread);
     }
 
-    let started = command.spawn().map(|child| Pid::from_child(&child));
-    Ok((
-        started.map_err(|error| super::not_started(&command, &error))?,
-        threads,
-    ))
+    let pid = command
+        .spawn()
+        .map(|child| Pid::from_child(&child))
+        .map_err(|error| super::spawn_fault(&command, &error))?;
+    Ok((pid, threads))
 }
 
 pub fn descendants() -> impl Iterator<Item = i32> {
@@ -258,6 +270,6 @@ pub fn descendants() -> impl Iterator<Item = i32> {
 pub fn exit_code(status: WaitStatus) -> i32 {
     status
         .exit_status()
-        .or(status.terminating_signal().map(super::killed_by))
+        .or(status.terminating_signal().map(super::signal_exit_code))
         .unwrap_or(1)
 }

@@ -3,6 +3,8 @@
 //!
 //! A simulated power cut loses what was not synced: it truncates files written without a sync, and undoes names created
 //! without a sync of their directory. Files of other programs are not affected.
+//! For that, the writing code reports each change and each sync to this module, which keeps an undo
+//! list.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -16,10 +18,12 @@ use rustix::process::{Signal, getpid, kill_process};
 enum Kind {
     Kill,
     Error,
-    Power,
+    PowerCut,
 }
 
+/// The fault that `KCTL_TEST_FAULT` asks for.
 struct Plan {
+    /// `<step>.<point>`.
     point: String,
     kind: Kind,
     /// What a power cut undoes, oldest first.
@@ -28,7 +32,7 @@ struct Plan {
 
 enum Undo {
     /// The content of a file is not synced.
-    Cut(PathBuf),
+    Truncate(PathBuf),
     /// The name of a new file is not synced.
     Remove(PathBuf),
     /// The rename is not synced; `former` is the content that `to` had before.
@@ -42,24 +46,24 @@ enum Undo {
 impl Undo {
     fn path(&mut self) -> Option<&mut PathBuf> {
         match self {
-            Self::Cut(path) | Self::Remove(path) => Some(path),
+            Self::Truncate(path) | Self::Remove(path) => Some(path),
             Self::Rename { .. } => None,
         }
     }
 }
 
-static PLAN: LazyLock<Mutex<Option<Plan>>> = LazyLock::new(|| Mutex::new(planned()));
+static PLAN: LazyLock<Mutex<Option<Plan>>> = LazyLock::new(|| Mutex::new(read_plan()));
 /// The file that logs every passed point, one per line.
 static TRACE: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::var_os("KCTL_TEST_FAULT_TRACE").map(PathBuf::from));
 
-fn planned() -> Option<Plan> {
+fn read_plan() -> Option<Plan> {
     let text = std::env::var("KCTL_TEST_FAULT").ok()?;
     let (point, kind) = text.split_once(':')?;
     let kind = match kind {
         "kill" => Kind::Kill,
         "error" => Kind::Error,
-        "power" => Kind::Power,
+        "power" => Kind::PowerCut,
         _ => return None,
     };
     Some(Plan {
@@ -73,6 +77,7 @@ fn planned() -> Option<Plan> {
 ///
 /// # Errors
 /// The planned fault, once.
+// RENAME: fault_point
 pub fn pass(step: &'static str, point: &'static str) -> io::Result<()> {
     if !cfg!(debug_assertions) {
         return Ok(());
@@ -80,34 +85,33 @@ pub fn pass(step: &'static str, point: &'static str) -> io::Result<()> {
 
     if let Some(trace) = &*TRACE {
         let file = File::options().append(true).create(true).open(trace);
-        let _told = file.and_then(|mut f| writeln!(f, "{step}.{point}"));
+        let _best_effort = file.and_then(|mut f| writeln!(f, "{step}.{point}"));
     }
     let mut plan = PLAN.lock();
-    let met = plan
-        .as_ref()
-        .is_some_and(|p| p.point.strip_prefix(step) == Some(&format!(".{point}")));
-    let Some(met) = met.then(|| plan.take()).flatten() else {
+    let is_reached = |plan: &mut Plan| plan.point == format!("{step}.{point}");
+    let Some(fault) = plan.take_if(is_reached) else {
         return Ok(());
     };
-    match met.kind {
+    match fault.kind {
         Kind::Error => {
             return Err(io::Error::other(format!(
                 "injected fault at {step}.{point}"
             )));
         }
-        Kind::Power => met.unsynced.iter().rev().for_each(lose),
+        Kind::PowerCut => fault.unsynced.iter().rev().for_each(undo_change),
         Kind::Kill => {}
     }
-    let _gone = kill_process(getpid(), Signal::KILL);
+    let _best_effort = kill_process(getpid(), Signal::KILL);
+    // This thread must not write anything more until the signal takes effect.
     loop {
         std::thread::park();
     }
 }
 
 /// Undoes one change, as far as it still exists.
-fn lose(undo: &Undo) {
-    let _lost = match undo {
-        Undo::Cut(path) => File::options()
+fn undo_change(undo: &Undo) {
+    let _best_effort = match undo {
+        Undo::Truncate(path) => File::options()
             .write(true)
             .open(path)
             .and_then(|f| f.set_len(f.metadata()?.len() / 2)),
@@ -122,60 +126,67 @@ fn lose(undo: &Undo) {
     };
 }
 
-fn note(change: impl FnOnce(&mut Vec<Undo>)) {
+/// Changes the undo list, if a power cut is planned.
+fn edit_undo_list(change: impl FnOnce(&mut Vec<Undo>)) {
     if !cfg!(debug_assertions) {
         return;
     }
 
     let mut plan = PLAN.lock();
-    if let Some(plan) = plan.as_mut().filter(|p| p.kind == Kind::Power) {
+    if let Some(plan) = plan.as_mut().filter(|p| p.kind == Kind::PowerCut) {
         change(&mut plan.unsynced);
     }
 }
 
 /// The present content of a file that is about to be replaced.
+// RENAME: read_before_replacing
 pub fn former(path: &Path) -> Option<Vec<u8>> {
     let mut former = None;
-    note(|_| former = fs::read(path).ok());
+    edit_undo_list(|_| former = fs::read(path).ok());
     former
 }
 
+// RENAME: record_creation
 pub fn created(path: &Path) {
-    note(|unsynced| unsynced.push(Undo::Remove(path.to_owned())));
+    edit_undo_list(|unsynced| unsynced.push(Undo::Remove(path.to_owned())));
 }
 
+// RENAME: record_write
 pub fn written(path: &Path) {
-    note(|unsynced| unsynced.push(Undo::Cut(path.to_owned())));
+    edit_undo_list(|unsynced| unsynced.push(Undo::Truncate(path.to_owned())));
 }
 
+// RENAME: record_sync
 pub fn synced(path: &Path) {
-    note(|unsynced| unsynced.retain(|u| !matches!(u, Undo::Cut(p) if p == path)));
+    edit_undo_list(|unsynced| unsynced.retain(|u| !matches!(u, Undo::Truncate(p) if p == path)));
 }
 
+// RENAME: record_rename
 pub fn renamed(from: &Path, to: &Path, former: Option<Vec<u8>>) {
     let undo = Undo::Rename {
         from: from.to_owned(),
         to: to.to_owned(),
         former,
     };
-    note(|unsynced| unsynced.push(undo));
+    edit_undo_list(|unsynced| unsynced.push(undo));
 }
 
+/// Records that the names in `directory` are durable now. The content of its files is not.
+// RENAME: record_directory_sync
 pub fn synced_directory(directory: &Path) {
-    let there = |path: &Path| path.parent() == Some(directory);
-    note(|unsynced| {
-        let (kept, safe): (Vec<_>, Vec<_>) =
-            std::mem::take(unsynced)
-                .into_iter()
-                .partition(|undo| match undo {
-                    Undo::Cut(_) => true,
-                    Undo::Remove(path) => !there(path),
-                    Undo::Rename { to, .. } => !there(to),
-                });
-        *unsynced = kept;
+    let is_in_directory = |path: &Path| path.parent() == Some(directory);
+    edit_undo_list(|unsynced| {
+        let (still_unsynced, now_durable): (Vec<_>, Vec<_>) = std::mem::take(unsynced)
+            .into_iter()
+            .partition(|undo| match undo {
+                Undo::Truncate(_) => true,
+                Undo::Remove(path) => !is_in_directory(path),
+                Undo::Rename { to, .. } => !is_in_directory(to),
+            });
+        *unsynced = still_unsynced;
         // Unsynced files in a renamed directory are lost at their new place. The directory's old name no longer
         // matters.
-        for undo in safe {
+        for undo in now_durable {
             let Undo::Rename { from, to, .. } = undo else {
                 continue;
             };

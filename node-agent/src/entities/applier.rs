@@ -1,4 +1,8 @@
-//! Deletes or re-creates Kong's plugin entities by their recorded ids, under a lease, and then keeps scanning.
+//! Deletes Kong's plugin entities for a removal, or re-creates (*attaches*) them for an undo.
+//!
+//! The leader gives this task to one node of a group, the *applier*, which works under a lease.
+//! Each round scans all entities of the plugin, writes what the task permits, and reports the scan.
+//! The rounds go on afterwards, because the leader's barriers wait for scans that find nothing to do.
 //!
 //! An entity that the task does not name yet is first sent to the control plane as a whole. Only then the log may
 //! record its id, so every deleted entity can be restored.
@@ -15,18 +19,21 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::lease::{Lease, holds};
+use super::lease::{Lease, ensure_lease_lasts};
 use super::saved::SavedEntities;
 use crate::gateway::Entities;
 use crate::gateway::entities::ingress;
 
-const SCAN_EVERY: Duration = Duration::from_secs(1);
-const SCAN_SOON: Duration = Duration::from_millis(50);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause, while a removal only waits for its last scans.
+const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(50);
+/// The detach barrier passes after this many empty scans in a row.
+const REQUIRED_EMPTY_SCANS: u64 = 2;
 
-/// Runs until `shutdown`.
+/// Works on the entity task of the accepted spec, until `shutdown`.
 pub async fn run(
     gateway: Arc<dyn Entities>,
-    bodies: Arc<dyn SavedEntities>,
+    store: Arc<dyn SavedEntities>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
     report: watch::Sender<Option<EntityReport>>,
@@ -34,7 +41,7 @@ pub async fn run(
 ) {
     let mut worker = EntityWorker {
         gateway,
-        bodies,
+        store,
         lease,
         saved: None,
         fetched: None,
@@ -43,24 +50,31 @@ pub async fn run(
         let task = accepted
             .borrow_and_update()
             .as_ref()
-            .and_then(|s| s.task.clone());
-        let mut pause = SCAN_EVERY;
+            .and_then(|spec| spec.task.clone());
+        let mut pause = SCAN_INTERVAL;
         match &task {
             None => {
-                (worker.saved, worker.fetched) = (None, None);
+                worker.saved = None;
+                worker.fetched = None;
                 report.send_if_modified(|r| r.take().is_some());
             }
             Some(task) => {
-                let begun = EntityReport::of(task);
-                let before = report.borrow().clone().filter(|r| r.is_of_same(&begun));
-                let mut next = before.unwrap_or(begun);
-                let since = Instant::now();
-                next.waiting = worker.round(task, &mut next).await.err();
-                if is_nearly_over(task, &next) {
+                // The counts of scans go on only while the task is the same.
+                let empty_report = EntityReport::of(task);
+                let last_report = report
+                    .borrow()
+                    .clone()
+                    .filter(|r| r.is_of_same(&empty_report));
+                let mut next_report = last_report.unwrap_or(empty_report);
+                let round_start = Instant::now();
+                next_report.waiting = worker.run_round(task, &mut next_report).await.err();
+                if is_nearly_over(task, &next_report) {
                     // Pause as long as the round took, to limit the load on the Admin API.
-                    pause = since.elapsed().clamp(SCAN_SOON, SCAN_EVERY);
+                    pause = round_start
+                        .elapsed()
+                        .clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL);
                 }
-                report.send_replace(Some(next));
+                report.send_replace(Some(next_report));
             }
         }
 
@@ -75,7 +89,7 @@ pub async fn run(
 
 struct EntityWorker {
     gateway: Arc<dyn Entities>,
-    bodies: Arc<dyn SavedEntities>,
+    store: Arc<dyn SavedEntities>,
     lease: Lease,
     /// The entities that were saved last, with their digest, so that the next scan does not send them again.
     saved: Option<(Vec<Entity>, Digest)>,
@@ -84,8 +98,13 @@ struct EntityWorker {
 }
 
 impl EntityWorker {
-    async fn round(&mut self, task: &EntityTask, report: &mut EntityReport) -> Result<(), Failure> {
-        holds(&self.lease)?;
+    /// Scans once, deletes or re-creates what is due, and updates the report.
+    async fn run_round(
+        &mut self,
+        task: &EntityTask,
+        report: &mut EntityReport,
+    ) -> Result<(), Failure> {
+        ensure_lease_lasts(&self.lease)?;
         let found = self.gateway.scan(&task.plugin).await?;
         if !task.attach.is_empty() {
             let refused = self.attach(task, &found).await?;
@@ -114,7 +133,7 @@ impl EntityWorker {
             Some(self.save(task, unknown).await?)
         };
         for entity in found.iter().filter(|entity| is_due(task, entity)) {
-            holds(&self.lease)?;
+            ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
@@ -122,11 +141,16 @@ impl EntityWorker {
         Ok(())
     }
 
+    /// Sends the entities to the control plane. Returns the digest under which it stores them.
     async fn save(&mut self, task: &EntityTask, unknown: Vec<Entity>) -> Result<Digest, Failure> {
-        if let Some((_, digest)) = self.saved.as_ref().filter(|(same, _)| *same == unknown) {
+        if let Some((_, digest)) = self
+            .saved
+            .as_ref()
+            .filter(|(entities, _)| *entities == unknown)
+        {
             return Ok(*digest);
         }
-        let digest = self.bodies.save(task, &unknown).await?;
+        let digest = self.store.save(task, &unknown).await?;
         self.saved = Some((unknown, digest));
         Ok(digest)
     }
@@ -139,9 +163,17 @@ impl EntityWorker {
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let mut refused = BTreeMap::new();
         let missing = missing(task, found);
-        if !missing.is_empty() && self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
-            let fetched = self.bodies.fetch(task).await?;
-            let by_id = fetched.into_iter().map(|e| (e.id.clone(), e)).collect();
+        if !missing.is_empty()
+            && self
+                .fetched
+                .as_ref()
+                .is_none_or(|(fetched_task, _)| fetched_task != task)
+        {
+            let fetched = self.store.fetch(task).await?;
+            let by_id = fetched
+                .into_iter()
+                .map(|entity| (entity.id.clone(), entity))
+                .collect();
             self.fetched = Some((task.clone(), by_id));
         }
         let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
@@ -152,7 +184,7 @@ impl EntityWorker {
         }
 
         for id in missing {
-            holds(&self.lease)?;
+            ensure_lease_lasts(&self.lease)?;
             let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
                 let why = Failure::new(
                     Code::ENTITY_NOT_SAVED,
@@ -168,7 +200,7 @@ impl EntityWorker {
                 Err(why) if why.code == Code::ENTITY_REFUSED => {
                     refused.insert(id, why);
                 }
-                Err(passing) => return Err(passing),
+                Err(transient) => return Err(transient),
             }
         }
         Ok(refused)
@@ -178,32 +210,39 @@ impl EntityWorker {
 /// Whether only one or two more empty scans are needed to prove that nothing is left.
 fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
     let deletes = !task.scan_only && task.attach.is_empty();
-    deletes && report.waiting.is_none() && report.saved.is_none() && report.empty_in_a_row < 2
+    deletes
+        && report.waiting.is_none()
+        && report.saved.is_none()
+        && report.empty_in_a_row < REQUIRED_EMPTY_SCANS
 }
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
+// RENAME: may_delete
 pub fn is_due(task: &EntityTask, entity: &Entity) -> bool {
     task.delete.contains(&entity.id) || Mutant::DeleteByName.is_planted()
 }
 
 /// Entities that must be saved before the log can record them.
+// RENAME: unrecorded_entities
 pub fn unknown<'a>(task: &'a EntityTask, found: &'a [Entity]) -> impl Iterator<Item = &'a Entity> {
     found
         .iter()
-        .filter(|e| !task.scan_only && !task.delete.contains(&e.id))
+        .filter(|entity| !task.scan_only && !task.delete.contains(&entity.id))
 }
 
 /// Ids to re-create. An existing entity with such an id stays unchanged.
+// RENAME: missing_ids
 pub fn missing(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
-    let there: BTreeSet<_> = found.iter().map(|e| e.id.as_str()).collect();
+    let existing_ids: BTreeSet<_> = found.iter().map(|entity| entity.id.as_str()).collect();
     task.attach
         .iter()
-        .filter(|id| !there.contains(id.as_str()))
+        .filter(|id| !existing_ids.contains(id.as_str()))
         .cloned()
         .collect()
 }
 
 /// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds nothing is empty.
+// RENAME: record_scan
 pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
     report.empty_in_a_row = if found.is_empty() {
@@ -214,25 +253,26 @@ pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest
     report.saved = saved;
     report.entities = found
         .into_iter()
-        .map(|e| Entity {
+        .map(|entity| Entity {
             body: String::new(),
-            ..e
+            ..entity
         })
         .collect();
 }
 
 /// Counts a complete scan. Entities re-created after it still count as missing: only the next scan can show them.
+// RENAME: record_attach_scan
 pub fn tally_attached(
     report: &mut EntityReport,
     task: &EntityTask,
     found: Vec<Entity>,
     refused: BTreeMap<String, Failure>,
 ) {
-    let over = missing(task, &found)
+    let is_complete = missing(task, &found)
         .iter()
         .all(|id| refused.contains_key(id));
     tally(report, found, None);
-    report.attached_in_a_row = if over {
+    report.attached_in_a_row = if is_complete {
         report.attached_in_a_row + 1
     } else {
         0

@@ -3,9 +3,10 @@
 //! Each round starts from what Kong has now, so that a crash of the agent, of Kong or of the control plane needs no
 //! repair: the next round finds what is left to do.
 //!
-//! A round writes what the revision changed, after the leader has confirmed the node's grant. Any other difference is
-//! *drift*: a condition of the node that compares, which is written only if the group heals it. On nodes without a
-//! database, every agent writes its own declarative file.
+//! A *revision* is one version of a group's managed configurations. A round writes what the
+//! revision changed, after the leader has confirmed that the node still has the task. Any other
+//! difference is *drift*. The node reports drift as a condition, and overwrites it only if the group
+//! is set to *heal* it. On nodes without a database, every agent writes its own declarative file.
 
 pub mod exchange;
 mod question;
@@ -28,14 +29,14 @@ use exchange::Exchange;
 pub use question::Questions;
 use round::ConfigWorker;
 
-/// Pause while Kong has everything. Every comparison reads all plugin entities.
-const WATCH_EVERY: Duration = Duration::from_secs(30);
+/// Pause while Kong matches the revision. It is long, because a comparison reads all plugin entities.
+const IDLE_PAUSE: Duration = Duration::from_secs(30);
 /// Pause after a round that wrote.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Pause after a round that could not, and while data planes still have to load the revision.
-const RETRY: Duration = Duration::from_secs(2);
-/// Pause while a person has to see to the declarative file. Each try can make Kong export all its entities.
-const RETRY_FILE: Duration = Duration::from_secs(10);
+const SHORT_PAUSE: Duration = Duration::from_millis(200);
+/// Pause after a failed round, and while data planes still have to load the revision.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Pause while a person has to fix the declarative file. Each try can make Kong export all its entities.
+const FILE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// A task whose revision this agent found in Kong, except for the configurations that Kong rejected.
 #[derive(Clone, Debug)]
@@ -46,6 +47,7 @@ pub struct FinishedTask {
 
 /// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader has concluded the revision: it
 /// no longer writes the revision, and keeps reporting what Kong rejected. The leader may conclude from any later report.
+// RENAME: remaining_task
 pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
     match finished.filter(|finished| task.write && finished.task == *task) {
         Some(FinishedTask { refused, .. }) => ConfigTask {
@@ -57,17 +59,20 @@ pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTa
     }
 }
 
-/// Whether the agent makes Kong's entity as the task wants it. `changed`: what the revision changes.
+/// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision changes.
+// RENAME: may_write
 pub fn is_due(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
     task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
 }
 
-/// Whether the agent asks the leader first if it still has the task. Another node can have it, although the lease lasts.
+/// Whether the agent must first ask the leader if it still has the task. The leader may have given
+/// the task to another node although the lease lasts.
+// RENAME: must_confirm_task
 pub fn asks_first(writes: bool) -> bool {
     writes && !Mutant::ConfigTaskUnconfirmed.is_planted()
 }
 
-/// Runs until `shutdown`.
+/// Works on the configuration task of the accepted spec, until `shutdown`.
 pub async fn run(
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
@@ -79,43 +84,54 @@ pub async fn run(
     let mut worker = ConfigWorker::new(gateway, exchange, lease);
     loop {
         let spec = accepted.borrow_and_update().clone();
-        let task = spec.as_ref().and_then(|s| s.configs.as_ref());
-        let mut pause = WATCH_EVERY;
+        let task = task_of(spec.as_ref());
+        let mut pause = IDLE_PAUSE;
 
-        match spec.as_ref().and_then(|s| Some((s.configs.as_ref()?, s))) {
-            None => {
-                worker.forget();
-                report.send_if_modified(|r| r.take().is_some());
-            }
-            Some((task, spec)) => {
-                let known = report.borrow().clone().filter(|r| r.grant == task.grant);
-                let mut next = known.unwrap_or_else(|| ConfigReport::of(task));
-                let wrote = worker.round(task, spec, &mut next).await;
-                pause = match &wrote {
-                    Ok(true) => AGAIN,
-                    Ok(false) if !next.late.is_empty() => RETRY,
-                    Ok(false) => WATCH_EVERY,
-                    Err(why) if is_about_file(&why.code) => RETRY_FILE,
-                    // This check costs no request, and a new agent gets its lease in a moment.
-                    Err(why) if why.code == Code::LEASE_LOST => AGAIN,
-                    Err(_) => RETRY,
-                };
-                next.waiting = wrote.err();
-                report.send_if_modified(|old| {
-                    let changed = old.as_ref() != Some(&next);
-                    *old = Some(next);
-                    changed
-                });
-            }
+        if let Some(spec) = &spec
+            && let Some(task) = task
+        {
+            let last_report = report
+                .borrow()
+                .clone()
+                .filter(|report| report.grant == task.grant);
+            let mut next_report = last_report.unwrap_or_else(|| ConfigReport::of(task));
+            let outcome = worker.run_round(task, spec, &mut next_report).await;
+            pause = choose_pause(&outcome, &next_report);
+            next_report.waiting = outcome.err();
+            report.send_if_modified(|old| {
+                let has_changed = old.as_ref() != Some(&next_report);
+                *old = Some(next_report);
+                has_changed
+            });
+        } else {
+            worker.clear_caches();
+            report.send_if_modified(|report| report.take().is_some());
         }
 
         // Both waits can be dropped and started again.
         tokio::select! {
             () = shutdown.cancelled() => return,
-            other = accepted.wait_for(|now| now.as_ref().and_then(|s| s.configs.as_ref()) != task) => {
-                if other.is_err() { return }
+            new_spec = accepted.wait_for(|spec| task_of(spec.as_ref()) != task) => {
+                if new_spec.is_err() { return }
             }
             () = tokio::time::sleep(pause), if task.is_some() => {}
         }
+    }
+}
+
+fn task_of(spec: Option<&NodeSpec>) -> Option<&ConfigTask> {
+    spec?.configs.as_ref()
+}
+
+/// Chooses the pause after a round. `outcome` is `Ok(true)` if the round wrote to Kong.
+fn choose_pause(outcome: &Result<bool, Failure>, report: &ConfigReport) -> Duration {
+    match outcome {
+        Ok(true) => SHORT_PAUSE,
+        Ok(false) if !report.late.is_empty() => RETRY_PAUSE,
+        Ok(false) => IDLE_PAUSE,
+        Err(why) if is_about_file(&why.code) => FILE_RETRY_PAUSE,
+        // Checking the lease costs no request, and a new agent gets its lease in a moment.
+        Err(why) if why.code == Code::LEASE_LOST => SHORT_PAUSE,
+        Err(_) => RETRY_PAUSE,
     }
 }

@@ -1,4 +1,7 @@
 //! The lease under which one node of a group writes entities.
+//!
+//! The session renews it while the leader answers. Once it has ended, the leader may give the task
+//! to another node, so this one must have stopped writing by then.
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ pub type Lease = watch::Receiver<Option<Instant>>;
 ///
 /// # Errors
 /// `LEASE_LOST`.
-pub(super) fn holds(lease: &Lease) -> Result<(), Failure> {
+pub(super) fn ensure_lease_lasts(lease: &Lease) -> Result<(), Failure> {
     match *lease.borrow() {
         Some(until) if Instant::now() + MARGIN < until => Ok(()),
         _ => Err(Failure::new(

@@ -1,5 +1,5 @@
-//! Finds the configurations that refer to a plugin when the control plane asks. Independent of the spec, needs no lease
-//! and changes nothing.
+//! Lists the entities that use a plugin, when the leader asks for the preview of a removal. This is
+//! independent of the spec, needs no lease and changes nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,70 +16,71 @@ use crate::gateway::entities::ingress;
 use crate::gateway::{Gateway, POSTED};
 
 /// Time limit for an answer; the control plane waits no longer.
-const LIMIT: Duration = Duration::from_secs(4);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit for looking up names. Objects without a name are shown by their id.
-const NAMING: Duration = Duration::from_secs(1);
+const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Most entities in an answer; about 200 KiB.
-const LISTED: usize = 1_000;
+const MAX_ENTITIES: usize = 1_000;
 /// Most names that are looked up for one answer.
-const NAMED: usize = 20;
+const MAX_NAMES: usize = 20;
 /// How many requests run at the same time. Each scans all pages of the Admin API.
-const AT_ONCE: usize = 1;
+const CONCURRENT_REQUESTS: usize = 1;
 
 /// Answers questions about references; clones share the limits.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct References {
     gateway: Arc<dyn Gateway>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl References {
     pub fn new(gateway: Arc<dyn Gateway>) -> Self {
         Self {
             gateway,
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS)),
         }
     }
 
     /// Answers within a few seconds, even if Kong does not.
-    pub async fn find(&self, asked: &pb::FindReferences) -> pb::References {
-        let late = |_| {
-            let message = format!("the Admin API did not list its plugins within {LIMIT:?}");
-            Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
-        };
-        let found = tokio::time::timeout(LIMIT, self.scan(&asked.plugin))
+    pub async fn find(&self, request: &pb::FindReferences) -> pb::References {
+        let outcome = tokio::time::timeout(SCAN_TIMEOUT, self.scan(&request.plugin))
             .await
-            .unwrap_or_else(late);
-        let entities = match found {
+            .unwrap_or_else(|_elapsed| {
+                let message =
+                    format!("the Admin API did not list its plugins within {SCAN_TIMEOUT:?}");
+                Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
+            });
+        let entities = match outcome {
             Ok(entities) => entities,
             Err(why) => {
                 return pb::References {
-                    id: asked.id,
+                    id: request.id,
                     failure: Some((&why).into()),
                     ..pb::References::default()
                 };
             }
         };
 
-        let listed = &entities[..entities.len().min(LISTED)];
-        let names = self.names(listed).await;
+        let first_entities = &entities[..entities.len().min(MAX_ENTITIES)];
+        let names = self.look_up_names(first_entities).await;
         let declared_in = self.gateway.declared_in();
-        let in_file = declared_in.as_ref().is_some_and(|place| place != POSTED);
+        let is_in_file = declared_in.as_ref().is_some_and(|place| place != POSTED);
         pb::References {
-            id: asked.id,
+            id: request.id,
             total: u32::try_from(entities.len()).unwrap_or(u32::MAX),
-            first: listed
+            first: first_entities
                 .iter()
-                .map(|e| reference(e, &names, in_file))
+                .map(|e| to_reference(e, &names, is_in_file))
                 .collect(),
             failure: None,
             declared_in: declared_in.unwrap_or_default(),
         }
     }
 
+    /// Finishes Kong's pending migrations at the leader's request, unless another request runs.
     pub async fn finish_migrations(&self) {
-        let Ok(_turn) = self.turns.try_acquire() else {
+        let Ok(_permit) = self.permits.try_acquire() else {
             return;
         };
         if let Err(failure) = self.gateway.finish_migrations().await {
@@ -89,56 +90,70 @@ impl References {
 
     async fn scan(&self, plugin: &str) -> Result<Vec<Entity>, Failure> {
         let plugin = PluginName::parse(plugin)?;
-        let _turn = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         self.gateway.scan(&plugin).await
     }
 
-    async fn names<'a>(&self, entities: &'a [Entity]) -> BTreeMap<Target<'a>, String> {
-        let mut wanted = Vec::new();
+    /// Looks up the names of the first few services, routes and consumers that the entities refer to.
+    async fn look_up_names<'a>(&self, entities: &'a [Entity]) -> BTreeMap<Target<'a>, String> {
+        let mut unique_targets = Vec::new();
         for target in entities.iter().flat_map(targets) {
-            if wanted.len() < NAMED && !wanted.contains(&target) {
-                wanted.push(target);
+            if unique_targets.len() < MAX_NAMES && !unique_targets.contains(&target) {
+                unique_targets.push(target);
             }
         }
 
         let mut names = BTreeMap::new();
-        let look = async {
-            for (workspace, kind, id) in wanted {
+        let lookups = async {
+            for target in unique_targets {
+                let Target {
+                    workspace,
+                    kind,
+                    id,
+                } = target;
                 if let Ok(Some(name)) = self.gateway.name_of(workspace, kind, id).await {
-                    names.insert((workspace, kind, id), name);
+                    names.insert(target, name);
                 }
             }
         };
         // After the time limit, keep the names found so far.
-        drop(tokio::time::timeout(NAMING, look).await);
+        drop(tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookups).await);
         names
     }
 }
 
-/// The workspace, kind and id of an object that a configuration is attached to.
-type Target<'a> = (&'a str, &'a str, &'a str);
+/// An object that a configuration is attached to.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Target<'a> {
+    workspace: &'a str,
+    /// Such as `route`.
+    kind: &'a str,
+    id: &'a str,
+}
 
-/// One for each part of `route=<id>,consumer=<id>`.
+/// Parses the entity's `route=<id>,consumer=<id>`.
 fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
     let parts = entity
         .target
         .split(',')
         .filter_map(|part| part.split_once('='));
-    parts.map(|(kind, id)| (entity.workspace.as_str(), kind, id))
+    parts.map(|(kind, id)| Target {
+        workspace: &entity.workspace,
+        kind,
+        id,
+    })
 }
 
-/// `in_file`: the entity is in a declarative file. That can be an export with the ingress controller's tags.
-fn reference(
+/// Describes an entity for the answer. If it is in a declarative file, the ingress controller's tags
+/// do not count, because the file may be an export that has them.
+fn to_reference(
     entity: &Entity,
     names: &BTreeMap<Target<'_>, String>,
-    in_file: bool,
+    is_in_file: bool,
 ) -> pb::Reference {
-    let attached_to = targets(entity).map(|target @ (_, kind, id)| {
-        format!(
-            "{} {}",
-            kind.replace('_', " "),
-            names.get(&target).map_or(id, String::as_str)
-        )
+    let attached_to = targets(entity).map(|target| {
+        let name = names.get(&target).map_or(target.id, String::as_str);
+        format!("{} {}", target.kind.replace('_', " "), name)
     });
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
     let tagged = body["tags"]
@@ -148,9 +163,11 @@ fn reference(
         attached_to: attached_to.collect(),
         entity: Some(entity.into()),
         tagged,
-        from_ingress: !in_file && ingress::owns(&body),
-        delete_command: ingress::delete_command(&body)
-            .filter(|_| !in_file)
-            .unwrap_or_default(),
+        from_ingress: !is_in_file && ingress::owns(&body),
+        delete_command: if is_in_file {
+            String::new()
+        } else {
+            ingress::delete_command(&body).unwrap_or_default()
+        },
     }
 }

@@ -1,4 +1,5 @@
-//! Saves whole plugin entities before they are deleted, and fetches them to re-create them.
+//! Sends whole plugin entities to the leader before a removal deletes them, and fetches them again
+//! when an undo re-creates them. Both directions stream the encoded entities in chunks.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +24,8 @@ pub trait SavedEntities: Send + Sync {
 }
 
 impl LeaderClient {
-    fn work(&self, task: &EntityTask) -> EntityWork {
+    /// Identifies the task to the leader.
+    fn entity_request(&self, task: &EntityTask) -> EntityWork {
         EntityWork {
             node: self.node.to_string(),
             operation: task.operation.to_string(),
@@ -38,7 +40,7 @@ impl SavedEntities for LeaderClient {
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
         let bytes: Bytes = encode(entities)?;
         let header = SaveEntitiesHeader {
-            work: Some(self.work(task)),
+            work: Some(self.entity_request(task)),
             size: bytes.len() as u64,
         };
         let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
@@ -48,12 +50,12 @@ impl SavedEntities for LeaderClient {
         let messages = parts
             .into_iter()
             .map(|part| SaveEntitiesMessage { part: Some(part) });
-        let sent = self
+        let response = self
             .client()
             .await?
             .save_entities(tokio_stream::iter(messages))
             .await;
-        let digest = sent.map_err(leader::fault)?.into_inner().digest;
+        let digest = response.map_err(leader::fault)?.into_inner().digest;
         digest
             .parse()
             .map_err(|e| Failure::new(Code::BAD_MESSAGE, format!("digest: {e}")))
@@ -62,7 +64,7 @@ impl SavedEntities for LeaderClient {
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
         let mut client = self.client().await?;
         let mut stream = client
-            .fetch_entities(self.work(task))
+            .fetch_entities(self.entity_request(task))
             .await
             .map_err(leader::fault)?
             .into_inner();

@@ -1,6 +1,14 @@
-//! Walks a path one name at a time, and notes which other users had a say in where it leads.
+//! Resolves a path one name at a time, and notes which other users can influence where it leads.
 //!
-//! `openat2` can only forbid all links, or those that leave a directory. A linked kong.conf is both.
+//! The result is a [`Place`]: an open directory and a name in it. For a process of root, the walk
+//! records two kinds of risk:
+//!
+//! - A *foreign link* is a symbolic link of another user. Root may use its target only as far as
+//!   that user could.
+//! - An [`Exposure`] is a directory in which other users can replace files.
+//!
+//! `openat2` cannot do this. It can only forbid all links, or those that leave a directory, and
+//! both would reject a kong.conf that is a link.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
@@ -16,18 +24,22 @@ use rustix::io::Errno;
 use super::{is_same_file, open_regular, path_of, read_all};
 use crate::rights::Rights;
 
-/// The kernel's limit.
+/// The most links that one walk follows. This is the kernel's limit.
 const MAX_LINKS: usize = 40;
-const HANDLE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// Opens a handle to a directory entry itself, without following or reading it.
+const HANDLE_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// A user id and a group id.
+type Owner = (u32, u32);
 
 /// A name in an open directory. Later renames and links on the way cannot redirect it. The file need not exist.
 #[derive(Clone, Debug)]
 pub struct Place {
     directory: Arc<File>,
     /// The directory's path without links.
-    way: PathBuf,
+    directory_path: PathBuf,
     name: OsString,
-    /// It counts as root. In a user namespace, the host's root has another number.
+    /// The owner of `/`, who counts as root. In a user namespace, the host's root has another id.
     system_owner: u32,
     foreign_links: Vec<ForeignLink>,
     exposures: Vec<Exposure>,
@@ -36,7 +48,7 @@ pub struct Place {
 #[derive(Clone, Debug)]
 struct ForeignLink {
     path: PathBuf,
-    owner: (u32, u32),
+    owner: Owner,
 }
 
 /// A directory in which other users than root can replace files.
@@ -44,7 +56,7 @@ struct ForeignLink {
 pub struct Exposure {
     pub directory: PathBuf,
     /// `None` if it belongs to root, and its mode lets others write.
-    pub owner: Option<(u32, u32)>,
+    pub owner: Option<Owner>,
 }
 
 impl fmt::Display for Exposure {
@@ -61,8 +73,9 @@ impl Place {
     ///
     /// # Errors
     /// Those of `open` for its directory.
+    // RENAME: resolve
     pub fn of(path: &Path) -> io::Result<Self> {
-        Self::walk(names_of(&std::path::absolute(path)?).collect())
+        Self::walk(reversed_names(&std::path::absolute(path)?).collect())
     }
 
     /// The entry `.` of a directory.
@@ -70,12 +83,9 @@ impl Place {
     /// # Errors
     /// Those of `open`.
     pub fn inside(directory: &Path) -> io::Result<Self> {
-        Self::walk(
-            [".".into()]
-                .into_iter()
-                .chain(names_of(&std::path::absolute(directory)?))
-                .collect(),
-        )
+        let mut names = vec![".".into()];
+        names.extend(reversed_names(&std::path::absolute(directory)?));
+        Self::walk(names)
     }
 
     /// The last name of `path` itself, even if it is a link.
@@ -92,38 +102,43 @@ impl Place {
         Ok(place)
     }
 
-    /// `ahead` has the next name last.
-    fn walk(mut ahead: Vec<OsString>) -> io::Result<Self> {
-        let root = File::from(openat(CWD, "/", HANDLE, Mode::empty())?);
+    /// Resolves a path like the kernel. `remaining_names` is a stack of its names, with the next one on top.
+    fn walk(mut remaining_names: Vec<OsString>) -> io::Result<Self> {
+        let root = File::from(openat(CWD, "/", HANDLE_FLAGS, Mode::empty())?);
         let mut place = Self {
             system_owner: root.metadata()?.uid(),
             directory: Arc::new(root),
-            way: PathBuf::new(),
+            directory_path: PathBuf::new(),
             name: ".".into(),
             foreign_links: Vec::new(),
             exposures: Vec::new(),
         };
-        let mut links = 0;
-        while let Some(name) = ahead.pop() {
+        let mut links_followed = 0;
+        while let Some(name) = remaining_names.pop() {
             let entry = match place.open_entry(&name) {
-                Err(Errno::NOENT) if ahead.is_empty() => return Ok(Self { name, ..place }),
+                // Only the last name may be missing.
+                Err(Errno::NOENT) if remaining_names.is_empty() => {
+                    return Ok(Self { name, ..place });
+                }
                 opened => opened?,
             };
             let metadata = entry.metadata()?;
             if metadata.is_symlink() {
-                links += 1;
-                if links > MAX_LINKS {
+                links_followed += 1;
+                if links_followed > MAX_LINKS {
                     return Err(Errno::LOOP.into());
                 }
                 if let Some(owner) = place.foreign_owner(&metadata) {
                     place.foreign_links.push(ForeignLink {
-                        path: place.way.join(name),
+                        path: place.directory_path.join(name),
                         owner,
                     });
                 }
                 let target = readlinkat(&entry, "", Vec::new())?;
-                ahead.extend(names_of(Path::new(OsStr::from_bytes(target.as_bytes()))));
-            } else if ahead.is_empty() && name != "/" && name != ".." {
+                remaining_names.extend(reversed_names(Path::new(OsStr::from_bytes(
+                    target.as_bytes(),
+                ))));
+            } else if remaining_names.is_empty() && name != "/" && name != ".." {
                 return Ok(Self { name, ..place });
             } else {
                 place.enter(&name, entry, &metadata);
@@ -137,41 +152,45 @@ impl Place {
         match openat(
             &self.directory,
             name,
-            HANDLE | OFlags::DIRECTORY,
+            HANDLE_FLAGS | OFlags::DIRECTORY,
             Mode::empty(),
         ) {
             Err(Errno::NOTDIR | Errno::LOOP) => {
-                openat(&self.directory, name, HANDLE, Mode::empty())
+                openat(&self.directory, name, HANDLE_FLAGS, Mode::empty())
             }
             opened => opened,
         }
         .map(File::from)
     }
 
+    /// Steps into a directory, and records whether other users can change it.
     fn enter(&mut self, name: &OsStr, directory: File, metadata: &Metadata) {
         if name == ".." {
-            self.way.pop();
+            self.directory_path.pop();
         } else if name != "." {
-            self.way.push(name);
+            self.directory_path.push(name);
         }
         self.directory = Arc::new(directory);
 
-        let writers = if metadata.gid() == 0 {
+        let write_bits = if metadata.gid() == 0 {
             libc::S_IWOTH
         } else {
             libc::S_IWOTH | libc::S_IWGRP
         };
-        let is_open = metadata.mode() & writers != 0 && metadata.mode() & libc::S_ISVTX == 0;
+        // In a sticky directory such as /tmp, users can replace only their own files.
+        let is_sticky = metadata.mode() & libc::S_ISVTX != 0;
+        let is_writable_by_others = metadata.mode() & write_bits != 0 && !is_sticky;
         let owner = self.foreign_owner(metadata);
-        if owner.is_some() || (is_open && rustix::process::geteuid().is_root()) {
+        if owner.is_some() || (is_writable_by_others && rustix::process::geteuid().is_root()) {
             self.exposures.push(Exposure {
-                directory: self.way.clone(),
+                directory: self.directory_path.clone(),
                 owner,
             });
         }
     }
 
-    fn foreign_owner(&self, file: &Metadata) -> Option<(u32, u32)> {
+    /// The file's owner, if that is not root while this process is.
+    fn foreign_owner(&self, file: &Metadata) -> Option<Owner> {
         let is_foreign =
             ![0, self.system_owner].contains(&file.uid()) && rustix::process::geteuid().is_root();
         is_foreign.then(|| (file.uid(), file.gid()))
@@ -179,6 +198,7 @@ impl Place {
 
     /// Another name in the same directory.
     #[must_use]
+    // RENAME: sibling
     pub fn beside(&self, name: impl Into<OsString>) -> Self {
         Self {
             name: name.into(),
@@ -192,7 +212,7 @@ impl Place {
 
     /// Its path without links, for messages and comparisons.
     pub fn real_path(&self) -> PathBuf {
-        self.way.join(&self.name)
+        self.directory_path.join(&self.name)
     }
 
     /// A path through the open directory, valid while this value lives. Use it only for calls that do not follow a link at
@@ -205,17 +225,18 @@ impl Place {
         path_of(&self.directory)
     }
 
+    /// The first directory on the way that other users can change.
     pub fn exposure(&self) -> Option<&Exposure> {
         self.exposures.first()
     }
 
     /// The nearest owner other than root: of the file, or of a directory on the way.
-    pub(super) fn other_owner(&self) -> Option<(u32, u32)> {
-        let of_file = self
+    pub(super) fn other_owner(&self) -> Option<Owner> {
+        let file_owner = self
             .metadata()
             .ok()
             .and_then(|file| self.foreign_owner(&file));
-        of_file.or_else(|| {
+        file_owner.or_else(|| {
             self.exposures
                 .iter()
                 .rev()
@@ -239,13 +260,7 @@ impl Place {
     /// `PermissionDenied`.
     pub fn check_readable(&self, file: &Metadata, reader: &Rights) -> io::Result<()> {
         let path = self.real_path();
-        let opens = || {
-            reader
-                .open(&path)
-                .and_then(|own| own.metadata())
-                .is_ok_and(|own| is_same_file(&own, file))
-        };
-        if !reader.drops_root() || file.uid() == reader.user || opens() {
+        if !reader.drops_root() || file.uid() == reader.user || can_open(reader, &path, file) {
             return Ok(());
         }
         Err(denied(format!(
@@ -261,12 +276,13 @@ impl Place {
     /// `PermissionDenied`.
     pub fn check_writable(&self) -> io::Result<()> {
         for ForeignLink { path, owner } in &self.foreign_links {
-            let owns_file = self.metadata().is_ok_and(|file| file.uid() == owner.0);
+            let (user, _) = *owner;
+            let owns_file = self.metadata().is_ok_and(|file| file.uid() == user);
             if !owns_file && !Rights::of_owner(*owner).may_change(&self.directory.metadata()?) {
                 let link = path.to_string_lossy();
                 return Err(denied(format!(
                     "the link {link} belongs to user {}, who may not change {}; if the link is right: chown -h root {}",
-                    owner.0,
+                    user,
                     self.real_path().display(),
                     shlex::try_quote(&link).unwrap_or_default()
                 )));
@@ -318,23 +334,26 @@ impl Place {
     /// # Errors
     /// Those of `chmod`; `PermissionDenied` for a link.
     pub fn make_readable(&self) -> io::Result<()> {
-        let (handle, metadata) = self.open_unlinked()?;
-        let more = if metadata.is_dir() { 0o555 } else { 0o444 };
+        let (handle, metadata) = self.open_unless_link()?;
+        let read_bits = if metadata.is_dir() { 0o555 } else { 0o444 };
         fs::set_permissions(
             path_of(&handle),
-            Permissions::from_mode(metadata.mode() | more),
+            Permissions::from_mode(metadata.mode() | read_bits),
         )
     }
 
+    /// Makes `owner` the file's owner.
+    ///
     /// # Errors
     /// Those of `chown`; `PermissionDenied` for a link.
     pub fn give_to(&self, owner: &Rights) -> io::Result<()> {
-        let (handle, _) = self.open_unlinked()?;
+        let (handle, _) = self.open_unless_link()?;
         chown(path_of(&handle), Some(owner.user), Some(owner.group))
     }
 
-    /// Mode and owner belong to the file, so a hard link would carry their change to another directory.
-    fn open_unlinked(&self) -> io::Result<(File, Metadata)> {
+    /// Opens a handle to the entry, unless it is a symbolic link or a hard link in an exposed
+    /// directory. Mode and owner belong to the file, so their change would reach all its names.
+    fn open_unless_link(&self) -> io::Result<(File, Metadata)> {
         let handle = self.open_entry(&self.name)?;
         let metadata = handle.metadata()?;
         let is_hard_link = !metadata.is_dir() && metadata.nlink() > 1 && self.exposure().is_some();
@@ -349,7 +368,7 @@ impl Place {
     /// # Errors
     /// Those of `open` and `readdir`.
     pub fn entries(&self) -> io::Result<Vec<Self>> {
-        let (directory, metadata) = self.open_unlinked()?;
+        let (directory, metadata) = self.open_unless_link()?;
         let mut inside = self.clone();
         inside.enter(&self.name, directory, &metadata);
         fs::read_dir(inside.pinned_directory())?
@@ -358,8 +377,14 @@ impl Place {
     }
 }
 
-/// The last name comes first. An absolute path ends with `/`.
-fn names_of(path: &Path) -> impl Iterator<Item = OsString> {
+/// Whether `reader` can open `path`, and gets `file` there.
+fn can_open(reader: &Rights, path: &Path, file: &Metadata) -> bool {
+    let metadata = reader.open(path).and_then(|handle| handle.metadata());
+    metadata.is_ok_and(|metadata| is_same_file(&metadata, file))
+}
+
+/// The names of a path in reverse order. For an absolute path, the last one is `/`.
+fn reversed_names(path: &Path) -> impl Iterator<Item = OsString> {
     path.iter().rev().map(OsStr::to_owned)
 }
 

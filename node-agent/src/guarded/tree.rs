@@ -1,4 +1,7 @@
-//! Carries trees of Lua files between root and another user. Both directions leave out links, and whatever is closed to other users.
+//! Moves trees of Lua files between root and another user, such as the one that runs LuaRocks.
+//!
+//! Both directions skip links and everything that is not world-readable, so the other user cannot
+//! get at a private file through them.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -21,6 +24,7 @@ pub fn copy(from: &Place, to: &Path) -> io::Result<()> {
             copy(&entry, &target)?;
         } else if kind.is_file() {
             let file = entry.open()?;
+            // Check the open file again, because its owner may have replaced it since the listing.
             let mode = file.metadata()?.mode();
             if mode & libc::S_IROTH != 0 {
                 write_new("store.file", &target, &read_all(&file)?, mode & 0o755)?;
@@ -30,7 +34,8 @@ pub fn copy(from: &Place, to: &Path) -> io::Result<()> {
     sync_directory(to)
 }
 
-/// Gives `owner` the directories that root has made in a directory of that user, who could already replace them.
+/// If `top` belongs to `owner`, gives that user the directories that root has made below it. This
+/// grants nothing new: the user could already replace them.
 pub fn hand_back(top: &Place, owner: &Rights) -> io::Result<()> {
     if top.metadata()?.uid() != owner.user {
         return Ok(());
@@ -47,6 +52,7 @@ pub fn hand_back(top: &Place, owner: &Rights) -> io::Result<()> {
     Ok(())
 }
 
+/// The world-readable entries of a directory.
 fn public_entries(directory: &Place) -> io::Result<Vec<Place>> {
     if directory.real_path().iter().count() > MAX_DEPTH {
         return Err(io::Error::other("the tree is too deep"));
@@ -55,7 +61,7 @@ fn public_entries(directory: &Place) -> io::Result<Vec<Place>> {
     entries.retain(|entry| {
         entry
             .metadata()
-            .is_ok_and(|found| found.mode() & libc::S_IROTH != 0)
+            .is_ok_and(|metadata| metadata.mode() & libc::S_IROTH != 0)
     });
     Ok(entries)
 }

@@ -1,4 +1,7 @@
-//! Discovers plugins that others installed on the node. Reports them and packs them on request, but never changes them.
+//! Discovers plugins on the node that the control plane does not know.
+//!
+//! The agent lists them in its status, and packs one as a release when the cluster adopts it. It
+//! never changes their files.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,32 +15,28 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 
-use super::integrity::stamp;
+use super::integrity::hash_metadata;
 use super::{Packages, failed, path_method};
 use crate::gateway::KongObservation;
 use crate::guarded;
 use crate::ledger::LedgerState;
 
-/// Where a plugin was found, with a stamp of its files and its digest.
-pub(super) type DiscoveryCache = BTreeMap<PluginName, (PathBuf, u64, Option<Digest>)>;
+/// Saves hashing the files of each discovered plugin on every turn of the agent's loop.
+pub(super) type DiscoveryCache = BTreeMap<PluginName, CachedDigest>;
+
+#[derive(Debug)]
+pub(super) struct CachedDigest {
+    dir: PathBuf,
+    /// The hash of the files' metadata when the digest was computed.
+    metadata_hash: u64,
+    digest: Option<Digest>,
+}
 
 impl Packages {
     /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known to the control
     /// plane. Others installed them, or kctl did: with `--local`, or before the cluster was restored from an older backup.
+    // RENAME: discover
     pub fn found(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
-        let proven = &record.proven.listed;
-        let known_there = |name: &PluginName| {
-            record
-                .spec
-                .as_ref()
-                .is_none_or(|s| s.plugins.contains_key(name))
-        };
-        // The boot gate lists plugins before any proof.
-        let is_arranged = |name: &PluginName| {
-            let wanted = record.spec.as_ref().and_then(|spec| spec.plugins.get(name));
-            record.managed.contains(name) && wanted.is_some_and(|wanted| wanted.enabled.is_some())
-        };
-
         let listed = [&kong.conf_plugins, &kong.prepared_plugins]
             .into_iter()
             .flatten()
@@ -47,68 +46,76 @@ impl Packages {
             .chain(loaded)
             .filter(|name| !kong.dialect.has(name))
             .filter_map(|name| PluginName::parse(name).ok())
-            .filter(|name| !(is_arranged(name) || proven.contains_key(name) && known_there(name)))
+            .filter(|name| !is_known_to_cluster(name, record))
             .collect();
 
-        let mut known = self.found.lock();
-        known.retain(|plugin, _| names.contains(plugin));
+        let mut cache = self.discovery_cache.lock();
+        cache.retain(|plugin, _| names.contains(plugin));
+        names
+            .into_iter()
+            .map(|plugin| self.describe_plugin(plugin, kong, record, &mut cache))
+            .collect()
+    }
 
-        let one = |plugin: PluginName| {
-            let running = kong.loaded.as_ref().and_then(|l| l.get(plugin.as_str()));
-            let ours = proven.get(&plugin);
-            let place = match ours {
-                Some(release) => self.placed_dir(&plugin, &release.placement()),
-                None => path_method::find(&plugin, None, kong.lua_path.as_deref()).ok(),
-            };
-            let digest = match ours {
-                Some(release) => Some(release.digest),
-                None => place
-                    .as_ref()
-                    .and_then(|dir| digest(&mut known, &plugin, dir)),
-            };
-            let version =
-                running.and_then(|said| ours.map(|r| r.version.clone()).or_else(|| said.clone()));
-            FoundPlugin {
-                external: kong.has_plugin_servers && ours.is_none() && place.is_none(),
-                version: version.unwrap_or_default(),
-                set_nginx: ours.is_some_and(|release| release.set_nginx),
-                loaded: running.is_some(),
-                dir: place
-                    .map(|dir| dir.display().to_string())
-                    .unwrap_or_default(),
-                digest,
-                placed: ours.map(|release| release.method.clone()),
-                plugin,
-            }
+    fn describe_plugin(
+        &self,
+        plugin: PluginName,
+        kong: &KongObservation,
+        record: &LedgerState,
+        cache: &mut DiscoveryCache,
+    ) -> FoundPlugin {
+        // Set if kctl itself has installed the plugin.
+        let release = record.proven.listed.get(&plugin);
+        let dir = match release {
+            Some(release) => self.placed_dir(&plugin, &release.placement()),
+            None => path_method::find(&plugin, None, kong.lua_path.as_deref()).ok(),
         };
-        names.into_iter().map(one).collect()
+        let digest = match release {
+            Some(release) => Some(release.digest),
+            None => dir
+                .as_ref()
+                .and_then(|dir| cached_digest(cache, &plugin, dir)),
+        };
+        let loaded_version = kong
+            .loaded
+            .as_ref()
+            .and_then(|loaded| loaded.get(plugin.as_str()));
+        let version = match (loaded_version, release) {
+            (None, _) => String::new(),
+            (Some(_), Some(release)) => release.version.clone(),
+            (Some(version), None) => version.clone().unwrap_or_default(),
+        };
+
+        FoundPlugin {
+            // A plugin without Lua files can only come from a plugin server.
+            external: kong.has_plugin_servers && release.is_none() && dir.is_none(),
+            version,
+            set_nginx: release.is_some_and(|release| release.set_nginx),
+            loaded: loaded_version.is_some(),
+            dir: dir.map(|dir| dir.display().to_string()).unwrap_or_default(),
+            digest,
+            placed: release.map(|release| release.method.clone()),
+            plugin,
+        }
     }
 
     /// Packs a discovered plugin, and makes its artifact.
     ///
     /// # Errors
-    /// As [`Self::pack`] and [`artifact_in_go`].
+    /// As [`Self::pack`] and [`build_go_artifact`].
+    // RENAME: build_artifact
     pub fn artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
-        let placement = found
-            .digest
-            .zip(found.placed.clone())
-            .map(|(digest, method)| Placement { digest, method });
-        if let Some(placement) =
-            placement.filter(|placement| self.is_in_go(&found.plugin, placement))
-        {
-            let artifact = artifact_in_go(
-                &self.kept_dir(&found.plugin, &placement),
-                &found.plugin,
-                &self.staging_dir(),
-            )?;
-            let outline = Package::outline(artifact.reader())?;
-            let version = if found.version.is_empty() {
-                &outline.version
-            } else {
-                &found.version
+        if let (Some(method), Some(digest)) = (found.placed.clone(), found.digest) {
+            let placement = Placement { digest, method };
+            if self.is_in_go(&found.plugin, &placement) {
+                let dir = self.staged_dir(&found.plugin, &placement);
+                let artifact = build_go_artifact(&dir, &found.plugin, &self.staging_dir())?;
+                let mut package = Package::outline(artifact.reader())?;
+                if !found.version.is_empty() {
+                    package.version.clone_from(&found.version);
+                }
+                return Ok((package, artifact));
             }
-            .clone();
-            return Ok((Package { version, ..outline }, artifact));
         }
 
         let package = self.pack(found)?;
@@ -130,23 +137,26 @@ impl Packages {
         }
 
         let dir = Path::new(&found.dir);
-        let changed =
+        let path_differs =
             |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
-        let (digest, files) = hash_tree(dir, &found.plugin).map_err(|e| changed(e.to_string()))?;
+        let (digest, files) =
+            hash_tree(dir, &found.plugin).map_err(|e| path_differs(e.to_string()))?;
         if Some(digest) != found.digest {
-            return Err(changed(
+            return Err(path_differs(
                 "the files have changed since they were found".into(),
             ));
         }
-        let read = |path: String| guarded::read(dir.join(&path)).map(|bytes| (path, bytes));
-        let files = files
-            .into_iter()
-            .map(|f| read(f.path))
-            .collect::<Result<Vec<_>, _>>();
-        let files = files.map_err(|e| changed(e.to_string()))?;
-        let mut package = Package::new(found.plugin.clone(), files)?;
+
+        let mut contents = Vec::new();
+        for file in files {
+            let bytes =
+                guarded::read(dir.join(&file.path)).map_err(|e| path_differs(e.to_string()))?;
+            contents.push((file.path, bytes));
+        }
+        let mut package = Package::new(found.plugin.clone(), contents)?;
+        // The files may have changed between hashing and reading.
         if package.digest() != digest {
-            return Err(changed(
+            return Err(path_differs(
                 "the files have changed since they were found".into(),
             ));
         }
@@ -157,11 +167,24 @@ impl Packages {
     }
 }
 
+/// Whether the plugin is on the node because the cluster wants it.
+fn is_known_to_cluster(plugin: &PluginName, record: &LedgerState) -> bool {
+    let is_proven = record.proven.listed.contains_key(plugin);
+    let Some(spec) = &record.spec else {
+        return is_proven;
+    };
+    let Some(plugin_spec) = spec.plugins.get(plugin) else {
+        return false;
+    };
+    // The boot gate lists plugins before any proof.
+    is_proven || (record.managed.contains(plugin) && plugin_spec.enabled.is_some())
+}
+
 /// The artifact of the release in Go whose files are in `dir`, in an unnamed file in `temporary`.
 ///
 /// # Errors
 /// `DISK_FULL`, `PLACING_FAILED`.
-pub(crate) fn artifact_in_go(
+pub(crate) fn build_go_artifact(
     dir: &Path,
     plugin: &PluginName,
     temporary: &Path,
@@ -174,17 +197,26 @@ pub(crate) fn artifact_in_go(
     write().map_err(|error| failed("cannot pack", dir, &error))
 }
 
-fn digest(known: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) -> Option<Digest> {
+/// The digest of the plugin in `dir`. Hashes the files only if their metadata has changed.
+fn cached_digest(cache: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) -> Option<Digest> {
     let mut hasher = DefaultHasher::new();
-    stamp(dir, &mut hasher);
-    let now = hasher.finish();
-    if let Some((_, _, digest)) = known
-        .get(plugin)
-        .filter(|(at, seen, _)| at == dir && *seen == now)
+    hash_metadata(dir, &mut hasher);
+    let metadata_hash = hasher.finish();
+    if let Some(cached) = cache.get(plugin)
+        && cached.dir == dir
+        && cached.metadata_hash == metadata_hash
     {
-        return *digest;
+        return cached.digest;
     }
+
     let digest = hash_tree(dir, plugin).ok().map(|(digest, _)| digest);
-    known.insert(plugin.clone(), (dir.to_owned(), now, digest));
+    cache.insert(
+        plugin.clone(),
+        CachedDigest {
+            dir: dir.to_owned(),
+            metadata_hash,
+            digest,
+        },
+    );
     digest
 }

@@ -11,13 +11,15 @@ use kctl_shared::spec::Failure;
 use crate::durable;
 pub(super) use crate::durable::make_directories as make_dirs;
 
-pub(crate) fn failed(what: &str, path: &Path, e: &io::Error) -> Failure {
-    let code = if e.kind() == io::ErrorKind::StorageFull {
+/// Turns an I/O error into a failure. `what` begins the message, such as "cannot write".
+// RENAME: io_failure
+pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
+    let code = if error.kind() == io::ErrorKind::StorageFull {
         Code::DISK_FULL
     } else {
         Code::PLACING_FAILED
     };
-    Failure::new(code, format!("{what} {}: {e}", path.display()))
+    Failure::new(code, format!("{what} {}: {error}", path.display()))
 }
 
 /// Writes and syncs a new file of mode 0644, and creates the directories above it.
@@ -50,22 +52,22 @@ pub(super) fn write_all_new(files: &[(PathBuf, &[u8])]) -> io::Result<()> {
     durable::write_all_new("store.file", files, 0o644)
 }
 
-/// Syncs the directories below `path`, and `more`. Their files were synced when they were written.
-pub(super) fn sync_dirs(path: &Path, more: Option<&Path>) -> io::Result<()> {
-    fn below(path: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
+/// Syncs the directories below `path`, and `extra_dir`. Their files were synced when they were written.
+pub(super) fn sync_dirs(path: &Path, extra_dir: Option<&Path>) -> io::Result<()> {
+    fn collect_dirs(path: &Path, dirs: &mut Vec<PathBuf>) -> io::Result<()> {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
-                below(&entry.path(), found)?;
+                collect_dirs(&entry.path(), dirs)?;
             }
         }
-        found.push(path.to_owned());
+        dirs.push(path.to_owned());
         Ok(())
     }
-    let mut found = Vec::new();
-    below(path, &mut found)?;
-    found.extend(more.map(Path::to_owned));
-    durable::sync_directories(&found)
+    let mut dirs = Vec::new();
+    collect_dirs(path, &mut dirs)?;
+    dirs.extend(extra_dir.map(Path::to_owned));
+    durable::sync_directories(&dirs)
 }
 
 /// Syncs all files and directories below `path`, also those that other programs wrote.

@@ -14,27 +14,40 @@ use super::Packages;
 use crate::durable::sorted_entries;
 use crate::servers::Server;
 
-/// The last stamp of each placement's files, and whether they matched the release.
-pub(super) type IntegrityCache = BTreeMap<(PluginName, Placement), (u64, bool)>;
+/// Every user may read and execute the file.
+const EXECUTABLE_BITS: u32 = 0o555;
+
+pub(super) type IntegrityCache = BTreeMap<(PluginName, Placement), LastCheck>;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastCheck {
+    /// The result counts while the metadata of the files has this hash.
+    metadata_hash: u64,
+    is_intact: bool,
+}
 
 impl Packages {
     /// Placements whose files no longer match the release.
+    // RENAME: find_damaged
     pub fn damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         let stored = self.stored();
-        self.seen.lock().retain(|(plugin, placement), _| {
-            stored.get(plugin).is_some_and(|s| s.contains(placement))
-        });
+        self.integrity_cache
+            .lock()
+            .retain(|(plugin, placement), _| {
+                stored
+                    .get(plugin)
+                    .is_some_and(|placements| placements.contains(placement))
+            });
 
         let mut damaged: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
-        for (plugin, placement) in stored
-            .iter()
-            .flat_map(|(p, s)| s.iter().map(move |d| (p, d)))
-        {
-            if !self.is_intact(plugin, placement) {
-                damaged
-                    .entry(plugin.clone())
-                    .or_default()
-                    .insert(placement.clone());
+        for (plugin, placements) in &stored {
+            for placement in placements {
+                if !self.is_intact(plugin, placement) {
+                    damaged
+                        .entry(plugin.clone())
+                        .or_default()
+                        .insert(placement.clone());
+                }
             }
         }
         damaged
@@ -42,51 +55,54 @@ impl Packages {
 
     pub(super) fn is_intact(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let key = (plugin.clone(), placement.clone());
-        let stamp = self.stamp(plugin, placement);
-        let known = self
-            .seen
-            .lock()
-            .get(&key)
-            .filter(|(at, _)| *at == stamp)
-            .map(|(_, intact)| *intact);
-        let intact = known.unwrap_or_else(|| {
-            self.has_digest(plugin, placement) && self.can_run(plugin, placement)
-        });
-        self.seen.lock().insert(key, (stamp, intact));
-        intact
+        let metadata_hash = self.metadata_hash(plugin, placement);
+        let last_check = self.integrity_cache.lock().get(&key).copied();
+        let is_intact = match last_check {
+            Some(check) if check.metadata_hash == metadata_hash => check.is_intact,
+            _ => self.has_digest(plugin, placement) && self.can_run(plugin, placement),
+        };
+        self.integrity_cache.lock().insert(
+            key,
+            LastCheck {
+                metadata_hash,
+                is_intact,
+            },
+        );
+        is_intact
     }
 
-    /// The digest does not cover the mode of an executable.
+    /// False if a Go plugin's executable has lost its mode, which the digest does not cover.
     fn can_run(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let server = self
-            .is_in_go(plugin, placement)
-            .then(|| Server::new(&self.root, plugin, placement.digest));
-        let file = server.and_then(|server| fs::metadata(server.executable()).ok());
-        file.is_none_or(|file| file.mode() & 0o555 == 0o555)
+        if !self.is_in_go(plugin, placement) {
+            return true;
+        }
+        let server = Server::new(&self.root, plugin, placement.digest);
+        let metadata = fs::metadata(server.executable()).ok();
+        metadata.is_none_or(|metadata| metadata.mode() & EXECUTABLE_BITS == EXECUTABLE_BITS)
     }
 
-    fn stamp(&self, plugin: &PluginName, placement: &Placement) -> u64 {
+    fn metadata_hash(&self, plugin: &PluginName, placement: &Placement) -> u64 {
         let mut hasher = DefaultHasher::new();
-        stamp(&self.kept_dir(plugin, placement), &mut hasher);
-        let root = self.kept_root(plugin, placement);
-        self.extras(plugin, placement)
-            .iter()
-            .for_each(|extra| stamp(&root.join(extra), &mut hasher));
+        hash_metadata(&self.staged_dir(plugin, placement), &mut hasher);
+        let root = self.staged_root(plugin, placement);
+        for extra in self.extras(plugin, placement) {
+            hash_metadata(&root.join(extra), &mut hasher);
+        }
         hasher.finish()
     }
 }
 
 /// Hashes the metadata that changes with a file's content. It uses ctime, because programs can reset the other times.
-pub(super) fn stamp(path: &Path, hasher: &mut DefaultHasher) {
+pub(super) fn hash_metadata(path: &Path, hasher: &mut DefaultHasher) {
     path.hash(hasher);
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return;
     };
-    let changed = (metadata.ctime(), metadata.ctime_nsec());
-    (metadata.ino(), metadata.size(), metadata.mode(), changed).hash(hasher);
+    let ctime = (metadata.ctime(), metadata.ctime_nsec());
+    (metadata.ino(), metadata.size(), metadata.mode(), ctime).hash(hasher);
     if metadata.is_dir() {
-        sorted_entries(path)
-            .iter()
-            .for_each(|entry| stamp(entry, hasher));
+        for entry in sorted_entries(path) {
+            hash_metadata(&entry, hasher);
+        }
     }
 }

@@ -1,4 +1,8 @@
-//! Link directories: immutable directories with links to the files that one configuration loads.
+//! Link directories (`<lua_dir>/gen/N`): immutable directories of symbolic links to the files that
+//! one list of plugins loads. One of them is on Kong's Lua path.
+//!
+//! It has a link for each plugin's directory, and one for each *extra*: a module that a release
+//! brings outside `kong/plugins/<plugin>`.
 //!
 //! Each change creates a new link directory: changing a link under a running Kong would mix releases inside its workers.
 
@@ -22,12 +26,14 @@ use crate::reconcile::Conflicts;
 
 /// The relative path from the directory of `path` in a link directory to the Lua directory. Relative links still work if
 /// that is mounted elsewhere.
-fn up(path: &str) -> PathBuf {
+fn path_to_lua_dir(path: &str) -> PathBuf {
+    // One level for each directory in `path`, and two for `gen/N`.
     let depth = path.matches('/').count() + 2;
     std::iter::repeat_n("..", depth).collect()
 }
 
-/// Checks that `path` stays in a link directory with these links. The note of a copied release was another user's.
+/// Checks that `path` stays inside a link directory with these links. The path may come from the
+/// note of a relocated release, which another user could write.
 fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let is_plain = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
     let passes_link = path
@@ -41,26 +47,38 @@ fn check_inside(path: &str, links: &BTreeMap<String, PathBuf>) -> io::Result<()>
 }
 
 /// The number of links below a directory.
-fn links(dir: &Path) -> usize {
+fn count_links(dir: &Path) -> usize {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .map(|entry| match entry.file_type() {
             Ok(kind) if kind.is_symlink() => 1,
-            Ok(kind) if kind.is_dir() => links(&entry.path()),
+            Ok(kind) if kind.is_dir() => count_links(&entry.path()),
             _ => 0,
         })
         .sum()
 }
 
-/// The target of links.
+/// Which files the links point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: LinkTargets
 pub enum Links {
     /// The placed files, which Kong should run.
     Placed,
     /// The agent's own copies, if there are some. They stay unchanged while a shared tree changes.
+    // RENAME: Staged
     Kept,
-    /// Like [`Self::Kept`], but not synced, for a list that is only tried.
+    /// Also the agent's copies, but the directory is not synced, because only a preflight uses it.
+    // RENAME: Preflight
     Tried,
+}
+
+/// What a link directory contains. The keys are paths relative to it.
+struct Contents<'a> {
+    links: BTreeMap<String, PathBuf>,
+    /// Lua files that hide a module. A link with the same path wins.
+    stubs: &'a BTreeMap<String, String>,
+    /// A JSON file for each plugin with extras, which lists them.
+    extras_lists: BTreeMap<String, String>,
 }
 
 impl Packages {
@@ -68,6 +86,7 @@ impl Packages {
     ///
     /// # Errors
     /// `DISK_FULL`, `PLACING_FAILED`, `FILES_MISSING`.
+    // RENAME: create_link_dir
     pub fn link(
         &self,
         number: u64,
@@ -81,7 +100,7 @@ impl Packages {
         {
             return Ok(None);
         }
-        self.link_dir(number, wanted, links, &BTreeMap::new())
+        self.build_link_dir(number, wanted, links, &BTreeMap::new())
             .map(Some)
     }
 
@@ -96,12 +115,12 @@ impl Packages {
         hidden: &PluginName,
         placement: &Placement,
     ) -> Result<PathBuf, Failure> {
-        let dir = self.kept_dir(hidden, placement);
+        let dir = self.staged_dir(hidden, placement);
         let (_, files) = hash_tree(&dir, hidden).map_err(|e| failed("cannot read", &dir, &e))?;
-        let own = files
+        let plugin_files = files
             .into_iter()
             .map(|f| format!("kong/plugins/{hidden}/{}", f.path));
-        let stubs = own
+        let stubs = plugin_files
             .chain(self.extras(hidden, placement))
             .filter(|path| path.ends_with(".lua"))
             .map(|path| {
@@ -113,46 +132,66 @@ impl Packages {
                 );
                 (path, stub)
             });
-        self.link_dir(number, wanted, Links::Placed, &stubs.collect())
+        self.build_link_dir(number, wanted, Links::Placed, &stubs.collect())
     }
 
-    /// The conflicts between releases of which at least one is not `proven`. So a node at rest reads no module.
+    /// Finds pairs of releases that bring the same extra with different content. Skips pairs of
+    /// `proven` releases, so that a node at rest reads no module.
+    // RENAME: find_conflicts
     pub fn conflicts(
         &self,
         stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
         proven: &WantedPlugins,
     ) -> Conflicts {
-        let all = || {
-            stored
-                .iter()
-                .flat_map(|(plugin, all)| all.iter().map(|p| (plugin.clone(), p.clone())))
-        };
-        let is_proven = |(plugin, placement): &(PluginName, Placement)| {
-            proven
-                .listed
-                .get(plugin)
-                .is_some_and(|release| release.placement() == *placement)
-        };
+        let releases: Vec<(&PluginName, &Placement)> = stored
+            .iter()
+            .flat_map(|(plugin, placements)| {
+                placements.iter().map(move |placement| (plugin, placement))
+            })
+            .collect();
 
         let mut conflicts = Conflicts::new();
-        for one in all().filter(|one| !is_proven(one)) {
-            let own = self.extras(&one.0, &one.1);
-            for other in all().filter(|other| !own.is_empty() && other.0 != one.0) {
-                let differs = |path: &String| {
-                    own.contains(path)
-                        && self.content(&one.0, &one.1, path)
-                            != self.content(&other.0, &other.1, path)
-                };
-                if self.extras(&other.0, &other.1).iter().any(differs) {
-                    conflicts.extend([[one.clone(), other.clone()], [other, one.clone()]]);
+        for &(plugin, placement) in &releases {
+            let is_proven = proven
+                .listed
+                .get(plugin)
+                .is_some_and(|release| release.placement() == *placement);
+            if is_proven {
+                continue;
+            }
+            let extras = self.extras(plugin, placement);
+            if extras.is_empty() {
+                continue;
+            }
+
+            for &(other_plugin, other_placement) in &releases {
+                if other_plugin == plugin {
+                    continue;
+                }
+                let other_extras = self.extras(other_plugin, other_placement);
+                let has_conflict = other_extras.iter().any(|path| {
+                    extras.contains(path)
+                        && self.extra_digest(plugin, placement, path)
+                            != self.extra_digest(other_plugin, other_placement, path)
+                });
+                if has_conflict {
+                    let one = (plugin.clone(), placement.clone());
+                    let other = (other_plugin.clone(), other_placement.clone());
+                    conflicts.insert([one.clone(), other.clone()]);
+                    conflicts.insert([other, one]);
                 }
             }
         }
         conflicts
     }
 
-    fn content(&self, plugin: &PluginName, placement: &Placement, extra: &str) -> Option<Digest> {
-        guarded::read(self.kept_root(plugin, placement).join(extra))
+    fn extra_digest(
+        &self,
+        plugin: &PluginName,
+        placement: &Placement,
+        extra: &str,
+    ) -> Option<Digest> {
+        guarded::read(self.staged_root(plugin, placement).join(extra))
             .ok()
             .map(|bytes| Digest::of(&bytes))
     }
@@ -161,12 +200,12 @@ impl Packages {
     ///
     /// # Errors
     /// `FILES_MISSING`, `MODULE_CONFLICT`.
-    fn plan(
+    fn plan_links(
         &self,
         wanted: &WantedPlugins,
         links: Links,
     ) -> Result<BTreeMap<String, PathBuf>, Failure> {
-        let mut planned = BTreeMap::new();
+        let mut targets_by_path = BTreeMap::new();
         for (plugin, release) in wanted
             .listed
             .iter()
@@ -175,127 +214,146 @@ impl Packages {
             let placement = release.placement();
             let dir = match links {
                 Links::Placed => self.placed_dir(plugin, &placement),
-                Links::Kept | Links::Tried => Some(self.kept_dir(plugin, &placement)),
+                Links::Kept | Links::Tried => Some(self.staged_dir(plugin, &placement)),
             };
-            let missing = || {
+            let Some(dir) = dir else {
                 let message = format!(
                     "cannot find the files of {plugin} {} on this node",
                     release.version
                 );
-                Failure::new(Code::FILES_MISSING, message)
+                return Err(Failure::new(Code::FILES_MISSING, message));
             };
-            planned.insert(format!("kong/plugins/{plugin}"), dir.ok_or_else(missing)?);
+            targets_by_path.insert(format!("kong/plugins/{plugin}"), dir);
         }
+        self.add_extra_links(&mut targets_by_path, wanted, links)?;
+        Ok(targets_by_path)
+    }
 
+    /// Adds a link for each extra of `wanted`.
+    fn add_extra_links(
+        &self,
+        targets_by_path: &mut BTreeMap<String, PathBuf>,
+        wanted: &WantedPlugins,
+        links: Links,
+    ) -> Result<(), Failure> {
         // Two plugins may contain the same module if its content is equal.
-        let mut brought: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
+        let mut providers: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
-            let kept = self.kept_root(plugin, &placement);
-            let placed = self.placed_root(plugin, &placement);
+            let root = match links {
+                Links::Placed => self.placed_root(plugin, &placement),
+                Links::Kept | Links::Tried => self.staged_root(plugin, &placement),
+            };
             for extra in self.extras(plugin, &placement) {
-                let content = self.content(plugin, &placement, &extra);
-                let below = wanted
+                let content = self.extra_digest(plugin, &placement, &extra);
+                // An extra must not lie inside the directory of a plugin either.
+                let enclosing_plugin = wanted
                     .listed
                     .keys()
-                    .find(|p| extra.starts_with(&format!("kong/plugins/{p}/")));
-                let other = brought
-                    .get(&extra)
-                    .filter(|(_, c)| *c != content)
-                    .map(|(p, _)| *p)
-                    .or(below);
-                if let Some(other) = other {
+                    .find(|name| extra.starts_with(&format!("kong/plugins/{name}/")));
+                let conflicting_plugin = match providers.get(&extra) {
+                    Some((provider, digest)) if *digest != content => Some(*provider),
+                    _ => enclosing_plugin,
+                };
+                if let Some(other) = conflicting_plugin {
                     let message = format!(
                         "{plugin} and {other} both contain {extra}, but with different content"
                     );
                     return Err(Failure::new(Code::MODULE_CONFLICT, message));
                 }
-                brought.entry(extra.clone()).or_insert((plugin, content));
-                let root = if links == Links::Placed {
-                    &placed
-                } else {
-                    &kept
-                };
-                planned
+                providers.entry(extra.clone()).or_insert((plugin, content));
+                targets_by_path
                     .entry(extra.clone())
                     .or_insert_with(|| root.join(&extra));
             }
         }
-
-        Ok(planned)
+        Ok(())
     }
 
-    fn link_dir(
+    /// Creates `gen/<number>`, and returns its path.
+    fn build_link_dir(
         &self,
         number: u64,
         wanted: &WantedPlugins,
         links: Links,
-        files: &BTreeMap<String, String>,
+        stubs: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Failure> {
         let target = self.root.join("gen").join(number.to_string());
-        let planned = self.plan(wanted, links)?;
-        let mut lists = BTreeMap::new();
+        let targets_by_path = self.plan_links(wanted, links)?;
+        let mut extras_lists = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let extras = self.extras(plugin, &release.placement());
             if !extras.is_empty() {
-                lists.insert(
+                extras_lists.insert(
                     extras_list(plugin),
                     serde_json::to_string(&extras).unwrap_or_default(),
                 );
             }
         }
 
-        let work = || -> io::Result<()> {
-            planned
-                .keys()
-                .chain(files.keys())
-                .chain(lists.keys())
-                .try_for_each(|path| check_inside(path, &planned))?;
-            let staging = tempfile::tempdir_in(self.root.join("staging"))?;
-            let tree = staging.path().join("gen");
-            make_dirs(&tree.join("kong/plugins"))?;
-            for (path, to) in &planned {
-                let link = match to.strip_prefix(&self.root) {
-                    Ok(inside) => up(path).join(inside),
-                    Err(_) => to.clone(),
-                };
-                let place = tree.join(path);
-                make_dirs(place.parent().unwrap_or(&tree))?;
-                durable::link("gen.link", &link, &place)?;
-            }
-
-            for (path, content) in files
-                .iter()
-                .filter(|(path, _)| !planned.contains_key(*path))
-                .chain(&lists)
-            {
-                write_new(&tree.join(path), content.as_bytes())?;
-            }
-
-            if links == Links::Tried {
-                return fs::rename(&tree, &target);
-            }
-            sync_dirs(&tree, None)?;
-            durable::rename("gen.release", &tree, &target)
+        let contents = Contents {
+            links: targets_by_path,
+            stubs,
+            extras_lists,
         };
-
-        work().map_err(|e| failed("cannot link", &target, &e))?;
+        self.write_link_dir(&contents, &target, links)
+            .map_err(|e| failed("cannot link", &target, &e))?;
         Ok(target)
+    }
+
+    /// Writes the contents in the staging directory, and renames that to `target` when it is complete.
+    fn write_link_dir(
+        &self,
+        contents: &Contents<'_>,
+        target: &Path,
+        kind: Links,
+    ) -> io::Result<()> {
+        let Contents {
+            links,
+            stubs,
+            extras_lists,
+        } = contents;
+        for path in links.keys().chain(stubs.keys()).chain(extras_lists.keys()) {
+            check_inside(path, links)?;
+        }
+
+        let staging = tempfile::tempdir_in(self.root.join("staging"))?;
+        let draft = staging.path().join("gen");
+        make_dirs(&draft.join("kong/plugins"))?;
+        for (path, link_target) in links {
+            let link_target = match link_target.strip_prefix(&self.root) {
+                Ok(inside) => path_to_lua_dir(path).join(inside),
+                Err(_) => link_target.clone(),
+            };
+            let link_path = draft.join(path);
+            make_dirs(link_path.parent().unwrap_or(&draft))?;
+            durable::link("gen.link", &link_target, &link_path)?;
+        }
+
+        let stubs = stubs.iter().filter(|(path, _)| !links.contains_key(*path));
+        for (path, content) in stubs.chain(extras_lists) {
+            write_new(&draft.join(path), content.as_bytes())?;
+        }
+
+        if kind == Links::Tried {
+            return fs::rename(&draft, target);
+        }
+        sync_dirs(&draft, None)?;
+        durable::rename("gen.release", &draft, target)
     }
 
     /// Whether `link_dir` links exactly what `wanted` lists.
     pub fn links_exactly(&self, link_dir: &Path, wanted: &WantedPlugins) -> bool {
-        let Ok(planned) = self.plan(wanted, Links::Placed) else {
+        let Ok(targets_by_path) = self.plan_links(wanted, Links::Placed) else {
             return false;
         };
-        let real = |path: &Path| fs::canonicalize(path).ok();
-        let fits = |(path, to): (&String, &PathBuf)| {
-            let found = real(&link_dir.join(path));
-            found.is_some() && found == real(to)
+        let is_link_right = |(path, link_target): (&String, &PathBuf)| {
+            let actual_target = fs::canonicalize(link_dir.join(path)).ok();
+            actual_target.is_some() && actual_target == fs::canonicalize(link_target).ok()
         };
         link_dir.starts_with(self.root.join("gen"))
-            && links(link_dir) == planned.len()
-            && planned.iter().all(fits)
+            && count_links(link_dir) == targets_by_path.len()
+            && targets_by_path.iter().all(is_link_right)
     }
 
     /// Link directories that are not in `used`.
@@ -306,20 +364,23 @@ impl Packages {
             .flatten();
         entries
             .map(|entry| entry.path())
-            .filter(|g| !used.contains(g))
+            .filter(|link_dir| !used.contains(link_dir))
             .collect()
     }
 
+    /// Deletes the link directories that are not in `used`.
+    ///
     /// # Errors
     /// `PLACING_FAILED`.
+    // RENAME: delete_idle_link_dirs
     pub fn collect(&self, used: &BTreeSet<PathBuf>) -> Result<(), Failure> {
         for link_dir in self.idle_link_dirs(used) {
-            let work = || -> io::Result<()> {
+            let delete = || -> io::Result<()> {
                 let trash = tempfile::tempdir_in(self.root.join("trash"))?;
                 durable::rename("gen.delete", &link_dir, &trash.path().join("gen"))?;
                 trash.close()
             };
-            work().map_err(|e| failed("cannot delete", &link_dir, &e))?;
+            delete().map_err(|e| failed("cannot delete", &link_dir, &e))?;
         }
         Ok(())
     }

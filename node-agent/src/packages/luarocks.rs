@@ -14,7 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::disk::{failed, write_all_new, write_new};
-use super::workshop::Workshop;
+use super::workshop::WorkDir;
 use crate::config::Config;
 use crate::gateway::installation::cli::DEFAULT_PATH;
 use crate::gateway::installation::locate;
@@ -22,12 +22,12 @@ use crate::guarded;
 use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
-const LIMIT: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most characters of its output that an error quotes.
-const MAX_WORDS: usize = 2_000;
+const MAX_QUOTED_CHARS: usize = 2_000;
 const CONFIG: &str = "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
 /// Sets the umask, which LuaRocks applies to its files, so that Kong's workers can read them.
-const SHELL: &str = "umask 022 && exec \"$0\" \"$@\"";
+const UMASK_WRAPPER: &str = "umask 022 && exec \"$0\" \"$@\"";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Luarocks {
@@ -55,86 +55,105 @@ impl Rock {
     /// The prefix that LuaRocks adds to the first directory of the rock's modules while another version occupies their
     /// place.
     pub fn versioned_prefix(&self) -> String {
-        let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+        let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         format!("{}_{}", self.name, self.version)
             .chars()
-            .map(plain)
+            .map(sanitize)
             .chain(['-'])
             .collect()
     }
 
     /// The directory with the tree's records about the rock.
     pub fn dir(&self, tree: &Path) -> PathBuf {
-        rocks(tree).join(&self.name).join(&self.version)
+        rocks_dir(tree).join(&self.name).join(&self.version)
     }
 }
 
-fn rocks(tree: &Path) -> PathBuf {
+fn rocks_dir(tree: &Path) -> PathBuf {
     tree.join("lib/luarocks/rocks-5.1")
 }
 
 /// All rocks of a tree, by the names of its directories.
-pub(super) fn installed(tree: &Path) -> Vec<Rock> {
-    let names = |dir: &Path| -> Vec<String> {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        let dirs = entries.filter(|e| e.file_type().is_ok_and(|t| t.is_dir()));
-        dirs.filter_map(|e| e.file_name().into_string().ok())
-            .collect()
-    };
-    let root = rocks(tree);
-    let versions = |name: String| {
-        let found = names(&root.join(&name));
-        found.into_iter().map(move |version| Rock {
-            name: name.clone(),
-            version,
-        })
-    };
-    names(&root).into_iter().flat_map(versions).collect()
+pub(super) fn installed_rocks(tree: &Path) -> Vec<Rock> {
+    let root = rocks_dir(tree);
+    let mut installed_rocks = Vec::new();
+    for name in subdirectory_names(&root) {
+        for version in subdirectory_names(&root.join(&name)) {
+            installed_rocks.push(Rock {
+                name: name.clone(),
+                version,
+            });
+        }
+    }
+    installed_rocks
 }
 
-fn manifest(tree: &Path) -> String {
-    guarded::read_to_string(rocks(tree).join("manifest")).unwrap_or_default()
+fn subdirectory_names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect()
+}
+
+fn read_manifest(tree: &Path) -> String {
+    guarded::read_to_string(rocks_dir(tree).join("manifest")).unwrap_or_default()
 }
 
 /// Whether the tree has only this version of the rock, and its manifest agrees.
-pub(super) fn is_settled(tree: &Path, rock: &Rock) -> bool {
-    let manifest = manifest(tree);
-    installed(tree)
+pub(super) fn is_cleanly_installed(tree: &Path, rock: &Rock) -> bool {
+    let manifest = read_manifest(tree);
+    installed_rocks(tree)
         .iter()
         .all(|r| r.name != rock.name || r == rock)
         && rock.dir(tree).join("rock_manifest").exists()
         && manifest.contains(&format!("\"{}/{}\"", rock.name, rock.version))
-        && !is_stale(tree, &rock.name)
+        && !has_stale_manifest(tree, &rock.name)
 }
 
 /// Whether the tree's manifest names a version of the rock that is missing or incomplete. That happens if LuaRocks was
 /// killed halfway, and makes its next run fail.
-pub(super) fn is_stale(tree: &Path, name: &str) -> bool {
-    let manifest = manifest(tree);
+pub(super) fn has_stale_manifest(tree: &Path, name: &str) -> bool {
+    let manifest = read_manifest(tree);
+    // The manifest names the provider of a module as "NAME/VERSION", and a rock as ["NAME"].
     let provider = format!("\"{name}/");
-    let told = manifest
+    let after_names = manifest
         .match_indices(&provider)
         .map(|(at, found)| &manifest[at + found.len()..]);
-    let mut versions = told.filter_map(|rest| rest.split('"').next());
-    let place = rocks(tree).join(name);
-    versions.any(|version| !place.join(version).join("rock_manifest").exists())
-        || manifest.contains(&format!("[\"{name}\"]")) && !place.exists()
+    let mut versions = after_names.filter_map(|rest| rest.split('"').next());
+    let rock_dir = rocks_dir(tree).join(name);
+    versions.any(|version| !rock_dir.join(version).join("rock_manifest").exists())
+        || (manifest.contains(&format!("[\"{name}\"]")) && !rock_dir.exists())
+}
+
+/// Writes the package's sources and its rockspec, for `luarocks make`.
+fn write_sources(package: &Package, dir: &Path, rockspec: &Path) -> std::io::Result<()> {
+    let files: Vec<_> = package
+        .placed()
+        .map(|(path, bytes)| (dir.join(path), bytes))
+        .collect();
+    write_all_new(&files)?;
+    write_new(rockspec, rock::rockspec(package).as_bytes())
 }
 
 impl Luarocks {
+    /// Finds the `luarocks` executable.
+    ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`.
     pub fn find(&self) -> Result<PathBuf, Failure> {
-        let missing = |what: String| {
+        let missing = |detail: String| {
             let message = format!(
-                "{what}; install LuaRocks on the node, set its path in the agent's configuration ([kong] luarocks), or use \
+                "{detail}; install LuaRocks on the node, set its path in the agent's configuration ([kong] luarocks), or use \
                  --method store, which needs no LuaRocks"
             );
             Failure::new(Code::LUAROCKS_NOT_FOUND, message)
         };
         if let Some(bin) = &self.bin {
-            let found = bin.is_file().then(|| bin.clone());
-            return found.ok_or_else(|| missing(format!("LuaRocks is not at {}", bin.display())));
+            if !bin.is_file() {
+                return Err(missing(format!("LuaRocks is not at {}", bin.display())));
+            }
+            return Ok(bin.clone());
         }
         let path = locate::search_path();
         let mut places = std::env::split_paths(&path).chain(std::env::split_paths(DEFAULT_PATH));
@@ -143,65 +162,60 @@ impl Luarocks {
             .ok_or_else(|| missing("luarocks is not in PATH".into()))
     }
 
-    /// Installs a package into `tree`, as a rock or from sources. `work` must be new.
+    /// Installs a package into `tree`: from its sources if `make` is set, else as a packed rock.
+    /// `work_dir` must be new.
     ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`, `LUAROCKS_FAILED` with its output, `LUAROCKS_HANGS`, `DISK_FULL`, `PLACING_FAILED`.
     pub async fn install(
         &self,
-        work: &Workshop,
+        work_dir: &WorkDir,
         tree: &Path,
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
         let stem = rock::stem(package);
-        let (source, command, file) = if make {
-            (
-                work.path().join("source"),
-                "make",
-                format!("{stem}.rockspec"),
-            )
+        let command = if make { "make" } else { "install" };
+        let source = work_dir.path().join(if make { "source" } else { "rock" });
+        let file = if make {
+            format!("{stem}.rockspec")
         } else {
-            (
-                work.path().join("rock"),
-                "install",
-                format!("{stem}.all.rock"),
-            )
+            format!("{stem}.all.rock")
         };
 
-        let main = source.join(&file);
-        let copy = package.clone();
-        let root = source.clone();
-        let rights = work.rights.clone();
-        super::blocking(move || {
-            let write = || {
-                if make {
-                    let files: Vec<_> = copy
-                        .placed()
-                        .map(|(path, bytes)| (root.join(path), bytes))
-                        .collect();
-                    write_all_new(&files)
-                        .and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
-                } else {
-                    rock::rock(&copy).and_then(|bytes| write_new(&main, &bytes))
-                }
-            };
-            rights
-                .act(write)
-                .map_err(|e| failed("cannot write", &root, &e))
+        super::blocking({
+            let input_file = source.join(&file);
+            let package = package.clone();
+            let source = source.clone();
+            let rights = work_dir.rights.clone();
+            move || {
+                let outcome = rights.act(|| {
+                    if make {
+                        write_sources(&package, &source, &input_file)
+                    } else {
+                        write_new(&input_file, &rock::rock(&package)?)
+                    }
+                });
+                outcome.map_err(|e| failed("cannot write", &source, &e))
+            }
         })
         .await?;
 
-        self.run(work, &source, tree, &[command, "--deps-mode=none", &file])
-            .await?;
+        self.run(
+            work_dir,
+            &source,
+            tree,
+            &[command, "--deps-mode=none", &file],
+        )
+        .await?;
 
         // Do not rely on the exit status: check that the tree lists the rock.
         let rock = Rock::of(&package.plugin, &package.version);
-        let listed = self
-            .run(work, work.path(), tree, &["list", "--porcelain"])
+        let rock_list = self
+            .run(work_dir, work_dir.path(), tree, &["list", "--porcelain"])
             .await?;
         let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
-        if listed.lines().any(|l| l.starts_with(&line)) {
+        if rock_list.lines().any(|l| l.starts_with(&line)) {
             return Ok(());
         }
         let message = format!(
@@ -217,10 +231,15 @@ impl Luarocks {
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn remove(&self, work: &Workshop, tree: &Path, rock: &Rock) -> Result<(), Failure> {
+    pub async fn remove(
+        &self,
+        work_dir: &WorkDir,
+        tree: &Path,
+        rock: &Rock,
+    ) -> Result<(), Failure> {
         self.run(
-            work,
-            work.path(),
+            work_dir,
+            work_dir.path(),
             tree,
             &["remove", "--deps-mode=none", &rock.name, &rock.version],
         )
@@ -234,39 +253,34 @@ impl Luarocks {
     /// As [`Self::install`].
     pub async fn modules(
         &self,
-        work: &Workshop,
+        work_dir: &WorkDir,
         tree: &Path,
         rock: &Rock,
     ) -> Result<Vec<String>, Failure> {
-        let shown = self
+        let output = self
             .run(
-                work,
-                work.path(),
+                work_dir,
+                work_dir.path(),
                 tree,
                 &["show", "--porcelain", &rock.name, &rock.version],
             )
             .await?;
-        let module = |line: &str| {
-            Some(
-                line.strip_prefix("module\t")?
-                    .split('\t')
-                    .next()?
-                    .to_owned(),
-            )
-        };
-        Ok(shown.lines().filter_map(module).collect())
+        let names = output
+            .lines()
+            .filter_map(|line| line.strip_prefix("module\t")?.split('\t').next());
+        Ok(names.map(str::to_owned).collect())
     }
 
     /// Rebuilds the manifest of `tree` from its rocks.
     ///
     /// # Errors
     /// As [`Self::install`].
-    pub async fn rebuild(&self, work: &Workshop, tree: &Path) -> Result<(), Failure> {
+    pub async fn rebuild(&self, work_dir: &WorkDir, tree: &Path) -> Result<(), Failure> {
         let bin = self.find()?.with_file_name("luarocks-admin");
         self.run_bin(
             &bin,
-            work,
-            work.path(),
+            work_dir,
+            work_dir.path(),
             tree,
             &["make_manifest", "--local-tree"],
         )
@@ -276,36 +290,39 @@ impl Luarocks {
 
     async fn run(
         &self,
-        work: &Workshop,
+        work_dir: &WorkDir,
         dir: &Path,
         tree: &Path,
         args: &[&str],
     ) -> Result<String, Failure> {
-        self.run_bin(&self.find()?, work, dir, tree, args).await
+        self.run_bin(&self.find()?, work_dir, dir, tree, args).await
     }
 
+    /// Runs `bin` on `tree` in the working directory `dir`, and returns its standard output.
     async fn run_bin(
         &self,
         bin: &Path,
-        work: &Workshop,
+        work_dir: &WorkDir,
         dir: &Path,
         tree: &Path,
         args: &[&str],
     ) -> Result<String, Failure> {
-        let config = work.path().join("config.lua");
+        let config = work_dir.path().join("config.lua");
         if !config.exists() {
-            work.rights
+            work_dir
+                .rights
                 .act(|| write_new(&config, CONFIG.as_bytes()))
                 .map_err(|e| failed("cannot write", &config, &e))?;
         }
 
-        let tree = work
+        let tree = work_dir
             .view_of(tree)
-            .map_err(|e| failed("cannot work in", work.path(), &e))?;
-        let mut command = work.rights.command(Path::new("/bin/sh"), dir);
-        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too.
+            .map_err(|e| failed("cannot work in", work_dir.path(), &e))?;
+        let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
+        // A distribution's LuaRocks looks for its modules in the tree of Kong's package too. Root must
+        // not run code from there, because that tree belongs to another user.
         let is_foreign = |path: &Path| guarded::find_other_owner(path).is_some();
-        if !work.rights.drops_root()
+        if !work_dir.rights.drops_root()
             && !is_foreign(bin)
             && is_foreign(Path::new("/usr/local/share/lua"))
         {
@@ -317,44 +334,51 @@ impl Luarocks {
                 .env("LUA_CPATH", "/usr/lib/lua/5.1/?.so");
         }
         command
-            .args(["-c", SHELL])
+            .args(["-c", UMASK_WRAPPER])
             .arg(bin)
             .args(["--lua-version=5.1", "--tree"])
             .arg(tree)
             .args(args)
             .env("PATH", locate::search_path())
-            .env("HOME", work.path())
+            .env("HOME", work_dir.path())
             .env("LUAROCKS_CONFIG", &config);
 
-        let not_run = |e: std::io::Error| {
+        let spawn_failure = |e: std::io::Error| {
             Failure::new(
                 Code::LUAROCKS_FAILED,
                 format!("cannot run {} ({e})", bin.display()),
             )
         };
-        let (child, group) = ProcessGroup::spawn(&mut command).map_err(not_run)?;
-        let what = args.first().unwrap_or(&"");
-        let Ok(ended) = tokio::time::timeout(LIMIT, child.wait_with_output()).await else {
-            let message =
-                format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
+        let (child, group) = ProcessGroup::spawn(&mut command).map_err(spawn_failure)?;
+        let subcommand = args.first().unwrap_or(&"");
+        let Ok(outcome) = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await
+        else {
+            let message = format!(
+                "`luarocks {subcommand}` did not finish within {COMMAND_TIMEOUT:?} and was killed"
+            );
             return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
-        let ended = ended.map_err(not_run)?;
+        let output = outcome.map_err(spawn_failure)?;
         group.keep();
 
-        if ended.status.success() {
-            return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let words =
-            [&ended.stderr, &ended.stdout].map(|s| String::from_utf8_lossy(s).trim().to_owned());
-        let words = words
-            .into_iter()
-            .find(|w| !w.is_empty())
-            .unwrap_or_else(|| "no output".into());
-        let words: String = words.chars().take(MAX_WORDS).collect();
+        let text = quote_error(&output);
         Err(Failure::new(
             Code::LUAROCKS_FAILED,
-            format!("`luarocks {what}` failed: {words}"),
+            format!("`luarocks {subcommand}` failed: {text}"),
         ))
     }
+}
+
+/// The beginning of the command's standard error or, if that is empty, of its standard output.
+fn quote_error(output: &std::process::Output) -> String {
+    for stream in [&output.stderr, &output.stdout] {
+        let text = String::from_utf8_lossy(stream);
+        if !text.trim().is_empty() {
+            return text.trim().chars().take(MAX_QUOTED_CHARS).collect();
+        }
+    }
+    "no output".into()
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::codes::Code;
+use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -13,8 +14,7 @@ use crate::gateway::installation::resolve::BUILTIN;
 /// Most files that a message names.
 const MAX_NAMED: usize = 5;
 
-/// The plugin's own directory: `kong/plugins/NAME` in `dir`, `dir` itself, or without `dir` where Lua finds its
-/// handler.
+/// Finds the plugin's own directory: at `dir` if that is given, else on the Lua path.
 ///
 /// # Errors
 /// `PATH_NOT_FOUND`.
@@ -23,22 +23,34 @@ pub(super) fn find(
     dir: Option<&str>,
     lua_path: Option<&str>,
 ) -> Result<PathBuf, Failure> {
-    let missing = |message: String| Failure::new(Code::PATH_NOT_FOUND, message);
-    if let Some(dir) = dir.map(Path::new) {
-        let below = dir.join("kong/plugins").join(plugin.as_str());
-        let is_plugin =
-            |d: &Path| d.join("handler.lua").is_file() || d.join("handler/init.lua").is_file();
-        let found = [below.as_path(), dir]
-            .into_iter()
-            .find(|d| is_plugin(d))
-            .map(Path::to_path_buf);
-        let places = format!("in {} or in {}", below.display(), dir.display());
-        return found
-            .ok_or_else(|| missing(format!("{plugin} has no handler.lua {places} on this node")));
+    match dir {
+        Some(dir) => find_in_dir(plugin, Path::new(dir)),
+        None => find_on_lua_path(plugin, lua_path),
     }
+}
 
+fn not_found(message: String) -> Failure {
+    Failure::new(Code::PATH_NOT_FOUND, message)
+}
+
+/// `dir` may be a Lua root, or the plugin's directory itself.
+fn find_in_dir(plugin: &PluginName, dir: &Path) -> Result<PathBuf, Failure> {
+    let nested_dir = dir.join("kong/plugins").join(plugin.as_str());
+    for candidate in [nested_dir.as_path(), dir] {
+        if candidate.join("handler.lua").is_file() || candidate.join("handler/init.lua").is_file() {
+            return Ok(candidate.to_path_buf());
+        }
+    }
+    let places = format!("in {} or in {}", nested_dir.display(), dir.display());
+    Err(not_found(format!(
+        "{plugin} has no handler.lua {places} on this node"
+    )))
+}
+
+/// Finds the directory in which Lua would find the plugin's handler.
+fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathBuf, Failure> {
     let lua_path = lua_path
-        .ok_or_else(|| missing("this node's Lua path is unknown; specify a directory".into()))?;
+        .ok_or_else(|| not_found("this node's Lua path is unknown; specify a directory".into()))?;
     let module = format!("kong/plugins/{plugin}/handler");
     let entries = lua_path
         .split(';')
@@ -49,27 +61,33 @@ pub(super) fn find(
         if !file.is_file() {
             continue;
         }
-        let up = if file.file_name().is_some_and(|n| n == "init.lua") {
+        // The handler is either NAME/handler/init.lua or NAME/handler.lua.
+        let levels_up = if file.file_name().is_some_and(|n| n == "init.lua") {
             2
         } else {
             1
         };
-        if let Some(dir) = file.ancestors().nth(up) {
+        if let Some(dir) = file.ancestors().nth(levels_up) {
             return Ok(dir.to_path_buf());
         }
     }
 
-    Err(missing(format!(
+    Err(not_found(format!(
         "Lua finds no {module}.lua on this node; add it to lua_package_path, or specify its directory"
     )))
 }
 
 /// The Lua root that contains a plugin's directory.
 pub(super) fn lua_root<'a>(dir: &'a Path, plugin: &PluginName) -> Option<&'a Path> {
-    let end = Path::new("kong/plugins").join(plugin.as_str());
-    dir.ends_with(end).then(|| dir.ancestors().nth(3)).flatten()
+    let suffix = Path::new("kong/plugins").join(plugin.as_str());
+    if !dir.ends_with(&suffix) {
+        return None;
+    }
+    dir.ancestors().nth(suffix.components().count())
 }
 
+/// Checks that the files in `dir` are exactly those of the release.
+///
 /// # Errors
 /// `PATH_DIFFERS` with the first files that differ.
 pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
@@ -97,56 +115,60 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // The digests differ. The rest only finds the files to name in the error.
-    let there: BTreeMap<_, _> = package
-        .files
-        .iter()
-        .map(|f| (&f.entry.path, &f.entry))
-        .collect();
-    let here: BTreeMap<_, _> = files.iter().map(|f| (&f.path, f)).collect();
-    let missing = there
-        .keys()
-        .filter(|p| !here.contains_key(*p))
-        .map(|p| format!("{p} is missing"));
-    let more = here
-        .keys()
-        .filter(|p| !there.contains_key(*p))
-        .map(|p| format!("{p} is not part of the release"));
-    let other = there
-        .iter()
-        .filter(|(p, f)| here.get(*p).is_some_and(|h| h != *f));
-    let other = other.map(|(p, _)| format!("{p} has different content"));
-    let beside = package.extras.iter().filter(|f| {
-        let there = hash_release(
-            dir,
-            &package.plugin,
-            root,
-            std::slice::from_ref(&f.entry.path),
-        );
-        !there.is_ok_and(|(_, _, found)| found.contains(&f.entry))
-    });
-    let beside = beside.map(|f| {
-        format!(
-            "{} is missing or has different content",
-            root.join(&f.entry.path).display()
-        )
-    });
-
-    let all: Vec<String> = missing.chain(more).chain(other).chain(beside).collect();
-    let named = all
+    let differences = list_differences(package, &files, dir, root);
+    let first_differences = differences
         .iter()
         .take(MAX_NAMED)
         .cloned()
         .collect::<Vec<_>>()
         .join(", ");
-    let rest = all.len().saturating_sub(MAX_NAMED);
+    let rest = differences.len().saturating_sub(MAX_NAMED);
     let rest = if rest > 0 {
         format!(" and {rest} more")
     } else {
         String::new()
     };
     Err(differs(format!(
-        "does not match {} {}: {named}{rest}",
+        "does not match {} {}: {first_differences}{rest}",
         package.plugin, package.version
     )))
+}
+
+/// Describes each file that differs from the release. `files` are those in the plugin's `dir`.
+fn list_differences(
+    package: &Package,
+    files: &[FileEntry],
+    dir: &Path,
+    lua_root: &Path,
+) -> Vec<String> {
+    let expected: BTreeMap<_, _> = package
+        .files
+        .iter()
+        .map(|file| (&file.entry.path, &file.entry))
+        .collect();
+    let actual: BTreeMap<_, _> = files.iter().map(|file| (&file.path, file)).collect();
+
+    let mut differences = Vec::new();
+    for path in expected.keys().filter(|path| !actual.contains_key(*path)) {
+        differences.push(format!("{path} is missing"));
+    }
+    for path in actual.keys().filter(|path| !expected.contains_key(*path)) {
+        differences.push(format!("{path} is not part of the release"));
+    }
+    for (path, expected_file) in &expected {
+        if actual.get(path).is_some_and(|file| file != expected_file) {
+            differences.push(format!("{path} has different content"));
+        }
+    }
+    for extra in &package.extras {
+        let path = &extra.entry.path;
+        let hashes = hash_release(dir, &package.plugin, lua_root, std::slice::from_ref(path));
+        if !hashes.is_ok_and(|(_, _, extras)| extras.contains(&extra.entry)) {
+            differences.push(format!(
+                "{} is missing or has different content",
+                lua_root.join(path).display()
+            ));
+        }
+    }
+    differences
 }

@@ -1,4 +1,7 @@
-//! Removes placements, by their method.
+//! Removes a placement (a release with its install method) from the node.
+//!
+//! Every method deletes the *slot*, the agent's own directory for the placement. `luarocks` also
+//! uninstalls the rock. `path` leaves the plugin's files, because kctl did not install them.
 
 use std::fs;
 use std::io;
@@ -19,19 +22,19 @@ impl Packages {
     pub fn is_reachable(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let tree = placement.method.shared_tree();
         tree.is_some_and(|tree| self.tree(plugin, tree).is_ours(&placement.digest))
-            && !self.is_twin(plugin, placement)
+            && !self.is_needed_by_other_placement(plugin, placement)
     }
 
     /// Whether another placement needs the same files in the same tree. It differs only in how it was built.
-    fn is_twin(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        let twin = |other: &Placement| {
+    fn is_needed_by_other_placement(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        let has_same_files = |other: &Placement| {
             other != placement
                 && other.digest == placement.digest
                 && other.method.shared_tree() == placement.method.shared_tree()
         };
         self.stored()
             .get(plugin)
-            .is_some_and(|all| all.iter().any(twin))
+            .is_some_and(|placements| placements.iter().any(has_same_files))
     }
 
     /// Removes a placement by its method. Renames it out of the way first, so that no partial release is ever on a Lua
@@ -40,85 +43,105 @@ impl Packages {
     /// # Errors
     /// `PLACING_FAILED`, `LUAROCKS_…`, `TREE_…`, `REMOVE_INCOMPLETE`.
     pub async fn remove(&self, plugin: &PluginName, placement: &Placement) -> Result<(), Failure> {
-        let target = self.slot(plugin, placement);
+        let slot = self.slot(plugin, placement);
 
         match &placement.method {
-            Method::Store => self.discard(&target),
+            Method::Store => self.delete_slot(&slot),
             Method::Path { .. } => {
-                let found = self.kept_dir(plugin, placement);
+                let found = self.staged_dir(plugin, placement);
                 tracing::info!(%plugin, dir = %found.display(), "left the files in place, because kctl did not install them");
-                self.discard(&target)
+                self.delete_slot(&slot)
             }
-            Method::Luarocks { tree: Some(_), .. } if self.is_twin(plugin, placement) => {
-                self.discard(&target)
+            Method::Luarocks { tree: Some(_), .. }
+                if self.is_needed_by_other_placement(plugin, placement) =>
+            {
+                self.delete_slot(&slot)
             }
             Method::Luarocks {
                 tree: Some(tree), ..
             } => {
-                let dir = self.kept_dir(plugin, placement);
-                let root = self.kept_root(plugin, placement);
-                let kept = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
-                let (_, files, extras) =
-                    kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));
-                let work = self.workshop(Some(Path::new(tree)))?;
-                let tree = self.tree(plugin, Path::new(tree));
-                let left = tree
-                    .undeploy(&work, &placement.digest, &files, &extras)
+                self.remove_from_shared_tree(plugin, placement, Path::new(tree))
                     .await?;
-
-                if !left.is_empty() {
-                    let message = format!(
-                        "{} still has files that kctl did not put there: {}",
-                        tree.dir().display(),
-                        left.join(", ")
-                    );
-                    self.note(plugin, Some(Failure::new(Code::FILES_LEFT, message)));
-                }
-                self.discard(&target)
+                self.delete_slot(&slot)
             }
-            Method::Luarocks { tree: None, .. } => {
-                let aside = self.staging()?;
-                let tree = aside.path().join("tree");
-                match durable::rename("store.delete", &target, &tree) {
-                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                    other => other.map_err(|e| failed("cannot delete", &target, &e))?,
-                }
-                self.forget(&target);
-
-                // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
-                let work = self.workshop(None)?;
-                for rock in luarocks::installed(&tree)
-                    .into_iter()
-                    .filter(|_| !work.rights.drops_root())
-                {
-                    if let Err(failure) = self.luarocks.remove(&work, &tree, &rock).await {
-                        tracing::warn!(%plugin, %failure, "LuaRocks failed to remove the rock; deleting its tree anyway");
-                    }
-                }
-                aside
-                    .close()
-                    .map_err(|e| failed("cannot delete", &target, &e))
-            }
+            Method::Luarocks { tree: None, .. } => self.remove_private_tree(plugin, &slot).await,
         }
     }
 
+    /// Uninstalls the rock, and leaves a notice if files of others remain in its directory.
+    async fn remove_from_shared_tree(
+        &self,
+        plugin: &PluginName,
+        placement: &Placement,
+        tree: &Path,
+    ) -> Result<(), Failure> {
+        // The slot's copy tells which files in the tree belong to the release.
+        let dir = self.staged_dir(plugin, placement);
+        let root = self.staged_root(plugin, placement);
+        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
+        let (files, extras) = hashes
+            .map(|(_, files, extras)| (files, extras))
+            .unwrap_or_default();
+
+        let work_dir = self.create_work_dir(Some(tree))?;
+        let tree = self.tree(plugin, tree);
+        let foreign_files = tree
+            .undeploy(&work_dir, &placement.digest, &files, &extras)
+            .await?;
+        if !foreign_files.is_empty() {
+            let message = format!(
+                "{} still has files that kctl did not put there: {}",
+                tree.dir().display(),
+                foreign_files.join(", ")
+            );
+            self.set_notice(plugin, Some(Failure::new(Code::FILES_LEFT, message)));
+        }
+        Ok(())
+    }
+
+    /// Deletes a slot that is a LuaRocks tree of its own.
+    async fn remove_private_tree(&self, plugin: &PluginName, slot: &Path) -> Result<(), Failure> {
+        let trash = self.create_staging_dir()?;
+        let tree = trash.path().join("tree");
+        match durable::rename("store.delete", slot, &tree) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            other => other.map_err(|e| failed("cannot delete", slot, &e))?,
+        }
+        self.sync_removal(slot);
+
+        // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
+        let work_dir = self.create_work_dir(None)?;
+        if !work_dir.rights.drops_root() {
+            for rock in luarocks::installed_rocks(&tree) {
+                if let Err(failure) = self.luarocks.remove(&work_dir, &tree, &rock).await {
+                    tracing::warn!(
+                        %plugin,
+                        %failure,
+                        "LuaRocks failed to remove the rock; deleting its tree anyway"
+                    );
+                }
+            }
+        }
+        trash.close().map_err(|e| failed("cannot delete", slot, &e))
+    }
+
     /// Renames a slot out of the way and then deletes it.
-    pub(super) fn discard(&self, target: &Path) -> Result<(), Failure> {
-        let work = || -> io::Result<()> {
+    pub(super) fn delete_slot(&self, slot: &Path) -> Result<(), Failure> {
+        let delete = || -> io::Result<()> {
             let trash = tempfile::tempdir_in(self.root.join("trash"))?;
-            match durable::rename("store.delete", target, &trash.path().join("release")) {
+            match durable::rename("store.delete", slot, &trash.path().join("release")) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 other => other?,
             }
-            self.forget(target);
+            self.sync_removal(slot);
             trash.close()
         };
-        work().map_err(|e| failed("cannot delete", target, &e))
+        delete().map_err(|e| failed("cannot delete", slot, &e))
     }
 
     /// Makes the removal of a slot durable.
-    fn forget(&self, target: &Path) {
-        let Some(parent) = target.parent() else {
+    fn sync_removal(&self, slot: &Path) {
+        let Some(parent) = slot.parent() else {
             return;
         };
         if let Err(error) = durable::sync_directory(parent) {

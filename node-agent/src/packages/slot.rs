@@ -1,12 +1,14 @@
-//! Slots: the directory that the agent keeps for each placement, with a note about it.
+//! Slots: the directory that the agent keeps for each placement (a release with its install method).
 //!
-//! ```text
-//! <lua_dir>/store/<plugin>/<sha256>/kong/plugins/<plugin>/…                          method store
-//! <lua_dir>/luarocks/<plugin>/<sha256>/{share,lib}/… a separate LuaRocks tree for the release
-//! <lua_dir>/luarocks/<plugin>/<sha256>.<method>/kong/plugins/<plugin>/… sources for a shared tree
-//! <lua_dir>/path/<plugin>/<sha256>.<method>/ only the note …/release.json the note, if the name does not contain
-//! everything
-//! ```
+//! | Slot below `lua_dir` | Content |
+//! |---|---|
+//! | `store/<plugin>/<sha256>` | The release's files, in `kong/plugins/<plugin>` |
+//! | `luarocks/<plugin>/<sha256>` | A separate LuaRocks tree for the release |
+//! | `luarocks/<plugin>/<sha256>.<tag>` | The sources for a shared tree, laid out as for `store` |
+//! | `path/<plugin>/<sha256>.<tag>` | Only the note |
+//!
+//! The *tag* is a hash of the method's options. The *note* (`release.json`) has what the slot's name
+//! does not tell, and is left out if there is nothing.
 //!
 //! A slot is made in the staging directory and then renamed, together with its note. So an existing slot is always
 //! complete.
@@ -23,15 +25,15 @@ use sha2::{Digest as _, Sha256};
 
 use crate::durable::read_json;
 
-const NOTE: &str = "release.json";
+const NOTE_FILE: &str = "release.json";
 /// Length of the hash over a method in a slot's name, in hexadecimal digits. It only has to distinguish a few methods.
-const TAG: usize = 16;
+const TAG_DIGITS: usize = 16;
 
 /// The directory of Lua modules in a LuaRocks tree.
-pub(super) const TREE_LUA: &str = "share/lua/5.1";
+pub(super) const TREE_LUA_DIR: &str = "share/lua/5.1";
 
 /// The directory with the records of a LuaRocks tree.
-pub(super) const TREE_RECORDS: &str = "lib/luarocks";
+pub(super) const TREE_RECORDS_DIR: &str = "lib/luarocks";
 
 /// The note in a slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,18 +49,20 @@ pub(super) struct Note {
 
 impl Note {
     pub fn read(slot: &Path) -> Option<Self> {
-        read_json(&slot.join(NOTE))
+        read_json(&slot.join(NOTE_FILE))
     }
 
     /// Name and content of the note; `None` if the slot needs none.
-    pub fn file(&self) -> Option<(&'static str, Vec<u8>)> {
-        (!is_plain(&self.method) || !self.extras.is_empty())
-            .then(|| (NOTE, serde_json::to_vec(self).unwrap_or_default()))
+    pub fn to_file(&self) -> Option<(&'static str, Vec<u8>)> {
+        if has_no_options(&self.method) && self.extras.is_empty() {
+            return None;
+        }
+        Some((NOTE_FILE, serde_json::to_vec(self).unwrap_or_default()))
     }
 }
 
 /// Whether the path of the slot alone identifies the method.
-fn is_plain(method: &Method) -> bool {
+fn has_no_options(method: &Method) -> bool {
     matches!(
         method,
         Method::Store
@@ -70,12 +74,12 @@ fn is_plain(method: &Method) -> bool {
 }
 
 /// The path of the slot, relative to the Lua directory.
-pub(super) fn slot(plugin: &PluginName, placement: &Placement) -> PathBuf {
+pub(super) fn slot_path(plugin: &PluginName, placement: &Placement) -> PathBuf {
     let mut name = placement.digest.hex();
-    if !is_plain(&placement.method) {
+    if !has_no_options(&placement.method) {
         let text = serde_json::to_vec(&placement.method).unwrap_or_default();
         name.push('.');
-        name.push_str(&hex::encode(Sha256::digest(text))[..TAG]);
+        name.push_str(&hex::encode(Sha256::digest(text))[..TAG_DIGITS]);
     }
     [placement.method.name(), plugin.as_str(), &name]
         .iter()
@@ -83,53 +87,59 @@ pub(super) fn slot(plugin: &PluginName, placement: &Placement) -> PathBuf {
 }
 
 /// The directory of Lua modules, relative to the slot.
-pub(super) fn modules(method: &Method) -> &'static str {
+pub(super) fn modules_dir(method: &Method) -> &'static str {
     match method {
-        Method::Luarocks { tree: None, .. } => TREE_LUA,
+        Method::Luarocks { tree: None, .. } => TREE_LUA_DIR,
         _ => "",
     }
 }
 
 /// All placements, according to the names and notes of slots. Does not check the files.
-pub(super) fn all(root: &Path) -> BTreeMap<PluginName, BTreeSet<Placement>> {
-    let names = |dir: &Path| -> Vec<String> {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        entries
-            .filter_map(|e| e.file_name().into_string().ok())
-            .collect()
-    };
-    let mut found: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
-    for kind in Method::NAMES {
-        let kind_dir = root.join(kind);
-        for plugin in names(&kind_dir)
-            .into_iter()
-            .filter_map(|n| PluginName::parse(&n).ok())
-        {
-            let dir = kind_dir.join(plugin.as_str());
-            let placements = names(&dir).into_iter().filter_map(|name| {
-                let (digest, tagged) = name
-                    .split_once('.')
-                    .map_or((name.as_str(), false), |(d, _)| (d, true));
-                let method = match (kind, tagged) {
-                    ("store", false) => Method::Store,
-                    ("luarocks", false) => Method::Luarocks {
-                        tree: None,
-                        make: false,
-                    },
-                    _ => Note::read(&dir.join(&name))?.method,
-                };
-                Some(Placement {
-                    digest: digest.parse().ok()?,
-                    method,
-                })
-            });
-            let placements: BTreeSet<_> = placements.collect();
-            if !placements.is_empty() {
-                found.entry(plugin).or_default().extend(placements);
+pub(super) fn list_placements(root: &Path) -> BTreeMap<PluginName, BTreeSet<Placement>> {
+    let mut placements: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
+    for method_name in Method::NAMES {
+        let method_dir = root.join(method_name);
+        for plugin_name in entry_names(&method_dir) {
+            let Ok(plugin) = PluginName::parse(&plugin_name) else {
+                continue;
+            };
+            let plugin_dir = method_dir.join(plugin.as_str());
+            for slot_name in entry_names(&plugin_dir) {
+                if let Some(placement) = read_placement(method_name, &plugin_dir, &slot_name) {
+                    placements
+                        .entry(plugin.clone())
+                        .or_default()
+                        .insert(placement);
+                }
             }
         }
     }
-    found
+    placements
+}
+
+/// The inverse of [`slot_path`]. `None` for a directory that is no slot.
+fn read_placement(method_name: &str, plugin_dir: &Path, slot_name: &str) -> Option<Placement> {
+    let digest = slot_name.split('.').next()?;
+    let has_tag = slot_name.contains('.');
+    let method = match method_name {
+        "store" if !has_tag => Method::Store,
+        "luarocks" if !has_tag => Method::Luarocks {
+            tree: None,
+            make: false,
+        },
+        _ => Note::read(&plugin_dir.join(slot_name))?.method,
+    };
+    Some(Placement {
+        digest: digest.parse().ok()?,
+        method,
+    })
+}
+
+fn entry_names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -161,20 +171,24 @@ mod tests {
             .into_iter()
             .map(|method| Placement { digest, method })
             .collect();
-        let slots: BTreeSet<_> = placements.iter().map(|p| slot(&plugin, p)).collect();
+        let slots: BTreeSet<_> = placements.iter().map(|p| slot_path(&plugin, p)).collect();
         assert_eq!(slots.len(), placements.len());
+
         for placement in &placements {
-            let dir = root.path().join(slot(&plugin, placement));
+            let dir = root.path().join(slot_path(&plugin, placement));
             fs::create_dir_all(&dir).unwrap();
             let note = Note {
                 method: placement.method.clone(),
                 found: None,
                 extras: Vec::new(),
             };
-            if let Some((name, bytes)) = note.file() {
+            if let Some((name, bytes)) = note.to_file() {
                 fs::write(dir.join(name), bytes).unwrap();
             }
         }
-        assert_eq!(all(root.path()), BTreeMap::from([(plugin, placements)]));
+        assert_eq!(
+            list_placements(root.path()),
+            BTreeMap::from([(plugin, placements)])
+        );
     }
 }

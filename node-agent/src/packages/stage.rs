@@ -1,4 +1,9 @@
-//! Places releases. A release gets its final name only when it is complete and synced. Shared trees are filled from it.
+//! Puts a release on the node, in two steps.
+//!
+//! 1. *Staging* checks the artifact and builds the release's slot, its directory below `lua_dir`.
+//!    The slot gets its final name only when it is complete and synced. Kong cannot load it yet.
+//! 2. *Deploying* installs a staged release into a shared LuaRocks tree, if its method names one.
+//!    That happens only when the release is enabled, because the tree may be on Kong's Lua path.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -24,9 +29,14 @@ use crate::gateway::WantedPlugins;
 use crate::guarded::{self, Place};
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
-const PER_FILE: u64 = 4096;
+const FILE_OVERHEAD_BYTES: u64 = 4096;
 
-fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &Blob) -> Result<Package, Failure> {
+/// Reads the artifact without its executables, and checks that it is the expected release.
+fn read_checked_package(
+    plugin: &PluginName,
+    release: &ReleaseRef,
+    artifact: &Blob,
+) -> Result<Package, Failure> {
     let mut package = Package::outline(artifact.reader())?;
     if package.digest() != release.digest
         || package.plugin != *plugin
@@ -44,14 +54,16 @@ fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &Blob) -> Result
 }
 
 /// The disk space that a release needs, in bytes.
-fn room_for(package: &Package, method: &Method) -> u64 {
+fn required_space(package: &Package, method: &Method) -> u64 {
     let files = package.files.iter().chain(&package.extras);
-    let once = files.map(|file| file.entry.size + PER_FILE).sum::<u64>();
+    let size = files
+        .map(|file| file.entry.size + FILE_OVERHEAD_BYTES)
+        .sum::<u64>();
     match method {
-        Method::Path { .. } => PER_FILE,
-        Method::Store => once,
+        Method::Path { .. } => FILE_OVERHEAD_BYTES,
+        Method::Store => size,
         // LuaRocks works on a copy.
-        Method::Luarocks { .. } => 2 * once,
+        Method::Luarocks { .. } => 2 * size,
     }
 }
 
@@ -59,19 +71,79 @@ fn room_for(package: &Package, method: &Method) -> u64 {
 fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
     let mut write = |path: &str, content: &mut dyn Read| {
         let path = dir.join(path);
-        let mut write = || -> io::Result<()> {
-            make_dirs(path.parent().unwrap_or(dir))?;
-            let mut file = File::create_new(&path)?;
-            io::copy(content, &mut file)?;
-            file.set_permissions(Permissions::from_mode(0o755))?;
-            durable::sync(&file);
-            Ok(())
-        };
-        write()
-            .map_err(|e| failed("cannot write", &path, &e))
-            .map_err(|f| Fault::new(f.code, f.message))
+        write_executable(&path, content).map_err(|error| {
+            let failure = failed("cannot write", &path, &error);
+            Fault::new(failure.code, failure.message)
+        })
     };
-    Ok(Package::outline_with(artifact.reader(), &mut write).map(drop)?)
+    Package::outline_with(artifact.reader(), &mut write)?;
+    Ok(())
+}
+
+fn write_executable(path: &Path, content: &mut dyn Read) -> io::Result<()> {
+    if let Some(parent) = path.parent() {
+        make_dirs(parent)?;
+    }
+    let mut file = File::create_new(path)?;
+    io::copy(content, &mut file)?;
+    file.set_permissions(Permissions::from_mode(0o755))?;
+    durable::sync(&file);
+    Ok(())
+}
+
+/// Writes the remaining files of the slot in `draft`, syncs it, and renames it to `target`.
+fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> io::Result<()> {
+    // With the other methods, LuaRocks has written the files, or they stay where they were found.
+    let unpacks_files = matches!(
+        note.method,
+        Method::Store | Method::Luarocks { tree: Some(_), .. }
+    );
+    let is_in_go = package.runtime() == Runtime::Go;
+    let note_file = note.to_file();
+
+    let mut files = Vec::new();
+    if unpacks_files {
+        for (path, bytes) in package.placed() {
+            let path = draft.join(path);
+            let is_written_executable = is_in_go && path.exists();
+            if !is_written_executable {
+                files.push((path, bytes));
+            }
+        }
+    }
+    if let Some((name, bytes)) = &note_file {
+        files.push((draft.join(name), bytes.as_slice()));
+    }
+    write_all_new(&files)?;
+
+    // The plugin's directory may be new, so its name in the method's directory needs a sync too.
+    let plugin_dir = target.parent().unwrap_or(Path::new("/"));
+    make_dirs(plugin_dir)?;
+    let method_dir = plugin_dir.parent().unwrap_or(plugin_dir);
+    if unpacks_files {
+        sync_dirs(draft, Some(method_dir))?;
+    } else {
+        sync_all(draft)?;
+        durable::sync_directory(method_dir)?;
+    }
+    durable::rename("store.release", draft, target)
+}
+
+/// The paths of the release's modules outside the plugin's own directory.
+fn extra_paths(package: &Package) -> Vec<String> {
+    package
+        .extras
+        .iter()
+        .map(|file| file.entry.path.clone())
+        .collect()
+}
+
+/// Reads files below `root`. Returns each relative path with its content.
+fn read_files(root: &Path, files: Vec<FileEntry>) -> io::Result<Vec<(String, Vec<u8>)>> {
+    files
+        .into_iter()
+        .map(|file| Ok((file.path.clone(), guarded::read(root.join(file.path))?)))
+        .collect()
 }
 
 impl Packages {
@@ -89,11 +161,14 @@ impl Packages {
         lua_path: Option<&str>,
     ) -> Result<(), Failure> {
         let artifact: Blob = artifact.into();
-        let name = plugin.clone();
-        let wanted = release.clone();
-        let read = artifact.clone();
-        let package = blocking(move || checked(&name, &wanted, &read)).await?;
-        self.note(plugin, None);
+        let package = blocking({
+            let plugin = plugin.clone();
+            let release = release.clone();
+            let artifact = artifact.clone();
+            move || read_checked_package(&plugin, &release, &artifact)
+        })
+        .await?;
+        self.set_notice(plugin, None);
 
         let placement = release.placement();
         let target = self.slot(plugin, &placement);
@@ -101,19 +176,59 @@ impl Packages {
             if self.verify(plugin, &placement) {
                 return Ok(());
             }
-            self.discard(&target)?;
+            self.delete_slot(&target)?;
         }
 
         // Build the slot in a staging directory and rename it last, so that a crash leaves no partial slot.
-        durable::ensure_room(&[&self.root], room_for(&package, &release.method))?;
-        let staging = self.staging()?;
-        let root = staging.path().join("slot");
-        make_dirs(&root).map_err(|e| failed("cannot work in", &root, &e))?;
-        let extras: Vec<String> = package
-            .extras
-            .iter()
-            .map(|f| f.entry.path.clone())
-            .collect();
+        durable::ensure_room(&[&self.root], required_space(&package, &release.method))?;
+        let staging = self.create_staging_dir()?;
+        let draft = staging.path().join("slot");
+        make_dirs(&draft).map_err(|e| failed("cannot work in", &draft, &e))?;
+        let note = self
+            .apply_method(&package, release, &draft, lua_path)
+            .await?;
+
+        let is_verified = blocking({
+            let target = target.clone();
+            let packages = self.clone();
+            move || {
+                let plugin = &package.plugin;
+                if package.runtime() == Runtime::Go {
+                    write_executables(
+                        &artifact,
+                        &draft.join("kong/plugins").join(plugin.as_str()),
+                    )?;
+                }
+                finish_slot(&package, &note, &draft, &target)
+                    .map_err(|e| failed("cannot place", &target, &e))?;
+                Ok(packages.verify(plugin, &placement))
+            }
+        })
+        .await?;
+
+        if is_verified {
+            return Ok(());
+        }
+        self.delete_slot(&target)?;
+        Err(Failure::new(
+            Code::DIGEST_MISMATCH,
+            format!(
+                "the files in {} differ from what was written",
+                target.display()
+            ),
+        ))
+    }
+
+    /// Does the part of staging that depends on the method. Returns the note for the slot `draft`.
+    async fn apply_method(
+        &self,
+        package: &Package,
+        release: &ReleaseRef,
+        draft: &Path,
+        lua_path: Option<&str>,
+    ) -> Result<Note, Failure> {
+        let plugin = &package.plugin;
+        let extras = extra_paths(package);
         let mut note = Note {
             method: release.method.clone(),
             found: None,
@@ -122,13 +237,12 @@ impl Packages {
 
         match &release.method {
             Method::Luarocks { tree: None, make } => {
-                self.install_privately(&root, &package, *make).await?;
-                if !(RockTree {
+                self.install_privately(draft, package, *make).await?;
+                let tree = RockTree {
                     extras,
-                    ..self.tree(plugin, &root)
-                })
-                .holds(&release.digest)
-                {
+                    ..self.tree(plugin, draft)
+                };
+                if !tree.has_release(&release.digest) {
                     let message = format!(
                         "the files that LuaRocks installed differ from {plugin} {}",
                         release.version
@@ -139,72 +253,21 @@ impl Packages {
             Method::Luarocks {
                 tree: Some(tree), ..
             } => {
-                let work = self.workshop(Some(Path::new(tree)))?;
-                RockTree {
+                let work_dir = self.create_work_dir(Some(Path::new(tree)))?;
+                let tree = RockTree {
                     extras,
                     ..self.tree(plugin, Path::new(tree))
-                }
-                .check(&work, &package)
-                .await?
+                };
+                tree.check(&work_dir, package).await?;
             }
             Method::Path { dir } => {
-                let found = path_method::find(plugin, dir.as_deref(), lua_path)?;
-                path_method::compare(&package, &found)?;
-                note.found = Some(found);
+                let plugin_dir = path_method::find(plugin, dir.as_deref(), lua_path)?;
+                path_method::compare(package, &plugin_dir)?;
+                note.found = Some(plugin_dir);
             }
             Method::Store => {}
         }
-
-        let unpacks = matches!(
-            release.method,
-            Method::Store | Method::Luarocks { tree: Some(_), .. }
-        );
-        let to = target.clone();
-        let packages = self.clone();
-        let name = plugin.clone();
-        let slot = placement.clone();
-        let is_verified = blocking(move || {
-            let is_in_go = package.runtime() == Runtime::Go;
-            if is_in_go {
-                write_executables(&artifact, &root.join("kong/plugins").join(name.as_str()))?;
-            }
-            let write = || -> io::Result<()> {
-                let note = note.file().map(|(name, bytes)| (root.join(name), bytes));
-                let placed = package
-                    .placed()
-                    .filter(|_| unpacks)
-                    .map(|(path, bytes)| (root.join(path), bytes));
-                let placed = placed.filter(|(path, _)| !(is_in_go && path.exists()));
-                let noted = note.iter().map(|(path, bytes)| (path.clone(), &**bytes));
-                write_all_new(&placed.chain(noted).collect::<Vec<_>>())?;
-
-                let parent = to.parent().unwrap_or(Path::new("/"));
-                make_dirs(parent)?;
-                let above = parent.parent().unwrap_or(parent);
-                if unpacks {
-                    sync_dirs(&root, Some(above))?
-                } else {
-                    sync_all(&root)?;
-                    durable::sync_directory(above)?;
-                }
-                durable::rename("store.release", &root, &to)
-            };
-            write().map_err(|e| failed("cannot place", &to, &e))?;
-            Ok(packages.verify(&name, &slot))
-        })
-        .await?;
-
-        if is_verified {
-            return Ok(());
-        }
-        self.discard(&target)?;
-        Err(Failure::new(
-            Code::DIGEST_MISMATCH,
-            format!(
-                "the files in {} differ from what was written",
-                target.display()
-            ),
-        ))
+        Ok(note)
     }
 
     /// Lets LuaRocks fill a tree of the agent's own.
@@ -214,14 +277,17 @@ impl Packages {
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
-        let work = self.workshop(None)?;
-        if !work.rights.drops_root() {
-            return self.luarocks.install(&work, tree, package, make).await;
+        let work_dir = self.create_work_dir(None)?;
+        if !work_dir.rights.drops_root() {
+            return self.luarocks.install(&work_dir, tree, package, make).await;
         }
-        let built = work.path().join("tree");
-        self.luarocks.install(&work, &built, package, make).await?;
-        Place::to_change(&built)
-            .and_then(|built| guarded::tree::copy(&built, tree))
+        // LuaRocks runs as another user, who must not write to the slot. So copy its result there.
+        let built_tree = work_dir.path().join("tree");
+        self.luarocks
+            .install(&work_dir, &built_tree, package, make)
+            .await?;
+        Place::to_change(&built_tree)
+            .and_then(|built_tree| guarded::tree::copy(&built_tree, tree))
             .map_err(|e| failed("cannot place", tree, &e))
     }
 
@@ -234,18 +300,14 @@ impl Packages {
             let Some(tree) = release.method.shared_tree() else {
                 continue;
             };
-            let work = self.workshop(Some(tree))?;
+            let work_dir = self.create_work_dir(Some(tree))?;
             let package = self.repack(plugin, release)?;
-            let extras = package
-                .extras
-                .iter()
-                .map(|f| f.entry.path.clone())
-                .collect();
             let tree = RockTree {
-                extras,
+                extras: extra_paths(&package),
                 ..self.tree(plugin, tree)
             };
-            tree.deploy(&work, &package, release.method.makes()).await?;
+            tree.deploy(&work_dir, &package, release.method.makes())
+                .await?;
         }
         Ok(())
     }
@@ -257,28 +319,23 @@ impl Packages {
         release: &ReleaseRef,
     ) -> Result<Package, Failure> {
         let placement = release.placement();
-        let dir = self.kept_dir(plugin, &placement);
-        let root = self.kept_root(plugin, &placement);
-        let changed =
+        let dir = self.staged_dir(plugin, &placement);
+        let root = self.staged_root(plugin, &placement);
+        let files_changed =
             |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
-        let found = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));
-        let (digest, files, extras) = found.map_err(|e| changed(e.to_string()))?;
+        let hashes = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));
+        let (digest, files, extras) = hashes.map_err(|e| files_changed(e.to_string()))?;
         if digest != release.digest {
-            return Err(changed(format!(
+            return Err(files_changed(format!(
                 "the files no longer match {plugin} {}",
                 release.version
             )));
         }
-        let read = |root: &Path, list: Vec<FileEntry>| -> io::Result<Vec<(String, Vec<u8>)>> {
-            list.into_iter()
-                .map(|f| Ok((f.path.clone(), guarded::read(root.join(f.path))?)))
-                .collect()
-        };
-        let (files, extras) = read(&dir, files)
-            .and_then(|f| Ok((f, read(&root, extras)?)))
-            .map_err(|e| changed(e.to_string()))?;
+
+        let files = read_files(&dir, files).map_err(|e| files_changed(e.to_string()))?;
+        let extras = read_files(&root, extras).map_err(|e| files_changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
-        let mut package = package.map_err(|e| changed(e.message))?;
+        let mut package = package.map_err(|e| files_changed(e.message))?;
         if !release.version.is_empty() {
             package.version.clone_from(&release.version);
         }

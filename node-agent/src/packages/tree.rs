@@ -24,20 +24,20 @@ use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::disk::{self, failed};
-use super::luarocks::{Luarocks, Rock, installed, is_settled, is_stale};
-use super::slot::{TREE_LUA, TREE_RECORDS};
-use super::workshop::Workshop;
+use super::luarocks::{Luarocks, Rock, has_stale_manifest, installed_rocks, is_cleanly_installed};
+use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
+use super::workshop::WorkDir;
 use crate::directory_lock::LockFile;
 use crate::durable;
 use crate::guarded::{self, Place};
 
 /// How long to wait for the lock on the tree.
-const LOCK: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(50);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What kctl installed of one plugin in a tree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct InstallRecord {
+struct Claim {
     version: String,
     digest: Digest,
     /// Lua directories of the agents that need it.
@@ -68,8 +68,9 @@ impl RockTree<'_> {
             .join(format!("{}.json", self.plugin))
     }
 
-    fn claim(&self) -> Option<InstallRecord> {
-        let mut claim: InstallRecord = durable::read_json(&self.claim_path())?;
+    fn read_claim(&self) -> Option<Claim> {
+        let mut claim: Claim = durable::read_json(&self.claim_path())?;
+        // After a move of the agent's `lua_dir`, the claim may still name the former one.
         let former = self
             .luarocks
             .agent
@@ -81,26 +82,29 @@ impl RockTree<'_> {
         Some(claim)
     }
 
-    fn write_claim(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
+    fn write_claim(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
         let path = self.claim_path();
         let bytes = serde_json::to_vec(claim).unwrap_or_default();
-        work.rights
+        work_dir
+            .rights
             .act(|| disk::replace(&path, &bytes))
             .map_err(|e| failed("cannot write", &path, &e))
     }
 
+    /// The plugin's own directory in the tree.
     pub fn dir(&self) -> PathBuf {
         self.tree
-            .join(TREE_LUA)
+            .join(TREE_LUA_DIR)
             .join("kong/plugins")
             .join(self.plugin.as_str())
     }
 
-    pub fn holds(&self, digest: &Digest) -> bool {
+    /// Whether the plugin's files in the tree have this digest.
+    pub fn has_release(&self, digest: &Digest) -> bool {
         let found = hash_release(
             &self.dir(),
             self.plugin,
-            &self.tree.join(TREE_LUA),
+            &self.tree.join(TREE_LUA_DIR),
             &self.extras,
         );
         found.is_ok_and(|(found, ..)| found == *digest)
@@ -108,18 +112,18 @@ impl RockTree<'_> {
 
     /// Whether kctl installed the release in the tree for this agent.
     pub fn is_ours(&self, digest: &Digest) -> bool {
-        self.claim()
-            .is_some_and(|c| c.digest == *digest && c.owners.contains(self.owner))
+        self.read_claim()
+            .is_some_and(|claim| claim.digest == *digest && claim.owners.contains(self.owner))
     }
 
     /// Checks that the plugin can be installed. Changes nothing except creating the tree's own directories.
     ///
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `MODULE_OWNED_BY`.
-    pub async fn check(&self, work: &Workshop, package: &Package) -> Result<(), Failure> {
+    pub async fn check(&self, work_dir: &WorkDir, package: &Package) -> Result<(), Failure> {
         self.luarocks.find()?;
-        let _lock = self.lock(work).await?;
-        self.owned_by_others(work, package).await
+        let _lock = self.lock(work_dir).await?;
+        self.ensure_no_foreign_files(work_dir, package).await
     }
 
     /// Installs the release into the tree, unless it is there already.
@@ -128,101 +132,116 @@ impl RockTree<'_> {
     /// As [`Self::check`] and [`Luarocks::install`], `DIGEST_MISMATCH`.
     pub async fn deploy(
         &self,
-        work: &Workshop,
+        work_dir: &WorkDir,
         package: &Package,
         make: bool,
     ) -> Result<(), Failure> {
         let digest = package.digest();
         let rock = Rock::of(self.plugin, &package.version);
-        if self.is_ours(&digest) && is_settled(self.tree, &rock) && self.holds(&digest) {
+        if self.is_ours(&digest)
+            && is_cleanly_installed(self.tree, &rock)
+            && self.has_release(&digest)
+        {
             return Ok(());
         }
 
         // Read the claim again under the lock: another agent that shares the tree may have changed it.
-        let _lock = self.lock(work).await?;
-        self.owned_by_others(work, package).await?;
-        let claim = self.claim();
-        let known = is_settled(self.tree, &rock) && self.holds(&digest);
-        if claim.is_none() && known {
+        let _lock = self.lock(work_dir).await?;
+        self.ensure_no_foreign_files(work_dir, package).await?;
+        let claim = self.read_claim();
+        let is_installed = is_cleanly_installed(self.tree, &rock) && self.has_release(&digest);
+        if claim.is_none() && is_installed {
             // Others installed exactly this release: use it, and leave it in place later.
             return Ok(());
         }
 
-        // An earlier run of this was killed halfway.
-        let resumed = claim
+        // If the claim has this release already, an earlier install was killed halfway.
+        let is_resumed = claim
             .as_ref()
-            .is_some_and(|c| c.digest == digest && c.owners.contains(self.owner));
-        let former: BTreeSet<String> = claim
-            .iter()
-            .flat_map(|c| c.former.iter().chain([&c.version]))
-            .cloned()
-            .collect();
-        let (mut owners, before) = claim.map(|c| (c.owners, c.extras)).unwrap_or_default();
-        owners.insert(self.owner.to_path_buf());
-        let extras: BTreeSet<String> = self.extras.iter().cloned().collect();
-        // The modules of the former release also belong to kctl until they are removed.
-        let both = extras.union(&before).cloned().collect();
-        let mut claim = InstallRecord {
-            version: package.version.clone(),
-            digest,
-            owners,
-            extras: both,
-            former,
-        };
+            .is_some_and(|claim| claim.digest == digest && claim.owners.contains(self.owner));
+        let mut claim = self.extend_claim(claim, package);
 
         // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would look foreign.
-        self.write_claim(work, &claim)?;
-        if known {
+        self.write_claim(work_dir, &claim)?;
+        if is_installed {
             return Ok(());
         }
 
         if !claim.former.is_empty() {
-            self.mend(work, &rock).await?;
+            self.repair_records(work_dir, &rock).await?;
         }
         self.luarocks
-            .install(work, self.tree, package, make)
+            .install(work_dir, self.tree, package, make)
             .await?;
+        self.sync_files(work_dir)?;
+        if is_resumed {
+            self.delete_backups(work_dir, package);
+        }
+
+        if self.has_release(&digest) {
+            self.delete_displaced_dirs(work_dir, &claim)?;
+            claim.extras = self.extras.iter().cloned().collect();
+            claim.former = BTreeSet::new();
+            return self.write_claim(work_dir, &claim);
+        }
+
+        let message = format!(
+            "after the install by LuaRocks, the files in {} differ from {} {}; there may be extra files that no rock owns",
+            self.dir().display(),
+            self.plugin,
+            package.version
+        );
+        Err(Failure::new(Code::DIGEST_MISMATCH, message))
+    }
+
+    /// Builds the claim for the time of an install. It covers the new release, and also the versions
+    /// and modules of the former ones, which belong to kctl until they are removed.
+    fn extend_claim(&self, old_claim: Option<Claim>, package: &Package) -> Claim {
+        let mut claim = Claim {
+            version: package.version.clone(),
+            digest: package.digest(),
+            owners: BTreeSet::from([self.owner.to_path_buf()]),
+            extras: self.extras.iter().cloned().collect(),
+            former: BTreeSet::new(),
+        };
+        if let Some(old_claim) = old_claim {
+            claim.owners.extend(old_claim.owners);
+            claim.extras.extend(old_claim.extras);
+            claim.former = old_claim.former;
+            claim.former.insert(old_claim.version);
+        }
+        claim
+    }
+
+    /// Syncs the files that LuaRocks has installed.
+    fn sync_files(&self, work_dir: &WorkDir) -> Result<(), Failure> {
         let dir = self.dir();
-        work.rights
+        work_dir
+            .rights
             .act(|| disk::sync_all(&dir))
             .map_err(|e| failed("cannot sync", &dir, &e))?;
         for extra in &self.extras {
-            let path = self.tree.join(TREE_LUA).join(extra);
-            let file = work
+            let path = self.tree.join(TREE_LUA_DIR).join(extra);
+            let file = work_dir
                 .rights
                 .open(&path)
                 .map_err(|e| failed("cannot sync", &path, &e))?;
             durable::sync(&file);
         }
+        Ok(())
+    }
 
-        if resumed {
-            // LuaRocks renamed the files that it found. They are parts of the same release, so delete them.
-            let own = package
-                .files
-                .iter()
-                .map(|f| dir.join(format!("{}~", f.entry.path)));
-            let beside = self
-                .extras
-                .iter()
-                .map(|e| self.tree.join(TREE_LUA).join(format!("{e}~")));
-            own.chain(beside)
-                .for_each(|backup| drop(work.remove_file(&backup)));
+    /// Deletes the `NAME~` files after a resumed install. LuaRocks has renamed the files that it found,
+    /// and those were parts of the same release.
+    fn delete_backups(&self, work_dir: &WorkDir, package: &Package) {
+        for file in &package.files {
+            let backup = self.dir().join(format!("{}~", file.entry.path));
+            let _may_be_missing = work_dir.remove_file(&backup);
         }
-
-        if self.holds(&digest) {
-            self.sweep(work, &claim)?;
-            claim.extras = extras;
-            claim.former = BTreeSet::new();
-            return self.write_claim(work, &claim);
+        for extra in &self.extras {
+            let backup = self.tree.join(TREE_LUA_DIR).join(format!("{extra}~"));
+            let _may_be_missing = work_dir.remove_file(&backup);
         }
-
-        let message = format!(
-            "after the install by LuaRocks, the files in {} differ from {} {}; there may be extra files that no rock owns",
-            dir.display(),
-            self.plugin,
-            package.version
-        );
-        Err(Failure::new(Code::DIGEST_MISMATCH, message))
     }
 
     /// Removes the release from the tree, if kctl installed it and no other agent needs it. `files` are the release's
@@ -232,7 +251,7 @@ impl RockTree<'_> {
     /// `LUAROCKS_…`, `TREE_NOT_WRITABLE`, `TREE_BUSY`, `REMOVE_INCOMPLETE`.
     pub async fn undeploy(
         &self,
-        work: &Workshop,
+        work_dir: &WorkDir,
         digest: &Digest,
         files: &[FileEntry],
         extras: &[FileEntry],
@@ -241,43 +260,29 @@ impl RockTree<'_> {
             return Ok(Vec::new());
         }
 
-        let _lock = self.lock(work).await?;
-        let Some(mut claim) = self.claim() else {
+        let _lock = self.lock(work_dir).await?;
+        let Some(mut claim) = self.read_claim() else {
             return Ok(Vec::new());
         };
         claim.owners.remove(self.owner);
         if !claim.owners.is_empty() {
-            self.write_claim(work, &claim)?;
+            self.write_claim(work_dir, &claim)?;
             return Ok(Vec::new());
         }
 
         let rock = Rock::of(self.plugin, &claim.version);
-        self.mend(work, &rock).await?;
+        self.repair_records(work_dir, &rock).await?;
         // An interrupted upgrade leaves the former version too.
-        for version in installed(self.tree)
+        for version in installed_rocks(self.tree)
             .into_iter()
             .filter(|r| r.name == rock.name)
         {
-            self.luarocks.remove(work, self.tree, &version).await?;
+            self.luarocks.remove(work_dir, self.tree, &version).await?;
         }
-        self.mend(work, &rock).await?;
-        self.sweep(work, &claim)?;
+        self.repair_records(work_dir, &rock).await?;
+        self.delete_displaced_dirs(work_dir, &claim)?;
 
-        let dir = self.dir();
-        let found = hash_tree(&dir, self.plugin)
-            .map(|(_, found)| found)
-            .unwrap_or_default();
-        let (own, left): (Vec<_>, Vec<_>) = found.into_iter().partition(|f| files.contains(f));
-        for path in own
-            .into_iter()
-            .map(|f| dir.join(f.path))
-            .chain(self.unchanged(extras))
-        {
-            // These files remain if LuaRocks was killed halfway before and no longer knows them.
-            work.remove_file(&path)
-                .map_err(|e| failed("cannot delete", &path, &e))?;
-            work.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA));
-        }
+        let foreign_files = self.delete_leftover_files(work_dir, files, extras)?;
         if rock.dir(self.tree).is_dir() {
             let message = format!(
                 "{} still lists {} {}",
@@ -289,38 +294,68 @@ impl RockTree<'_> {
         }
 
         // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
-        work.prune(&dir, &self.tree.join(TREE_LUA));
+        work_dir.prune(&self.dir(), &self.tree.join(TREE_LUA_DIR));
         let claim = self.claim_path();
-        work.remove_file(&claim)
+        work_dir
+            .remove_file(&claim)
             .map_err(|e| failed("cannot delete", &claim, &e))?;
-        work.prune(
+        work_dir.prune(
             claim.parent().unwrap_or(&claim),
             &self.tree.join("lib/luarocks"),
         );
-        Ok(left.into_iter().map(|f| f.path).collect())
+        Ok(foreign_files)
+    }
+
+    /// Deletes the unchanged files of the release that LuaRocks has left. It no longer knows them if it
+    /// was killed halfway before. Returns the other files in the plugin's directory.
+    fn delete_leftover_files(
+        &self,
+        work_dir: &WorkDir,
+        files: &[FileEntry],
+        extras: &[FileEntry],
+    ) -> Result<Vec<String>, Failure> {
+        let dir = self.dir();
+        let on_disk = hash_tree(&dir, self.plugin)
+            .map(|(_, files)| files)
+            .unwrap_or_default();
+        let (release_files, foreign_files): (Vec<_>, Vec<_>) =
+            on_disk.into_iter().partition(|file| files.contains(file));
+
+        let release_paths = release_files.into_iter().map(|file| dir.join(file.path));
+        for path in release_paths.chain(self.find_unchanged(extras)) {
+            work_dir
+                .remove_file(&path)
+                .map_err(|e| failed("cannot delete", &path, &e))?;
+            work_dir.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA_DIR));
+        }
+        Ok(foreign_files.into_iter().map(|file| file.path).collect())
     }
 
     /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
-    async fn mend(&self, work: &Workshop, rock: &Rock) -> Result<(), Failure> {
-        self.forget_half(work, rock);
-        if is_stale(self.tree, &rock.name) {
-            self.luarocks.rebuild(work, self.tree).await?;
+    async fn repair_records(&self, work_dir: &WorkDir, rock: &Rock) -> Result<(), Failure> {
+        self.delete_incomplete_versions(work_dir, rock);
+        if has_stale_manifest(self.tree, &rock.name) {
+            self.luarocks.rebuild(work_dir, self.tree).await?;
         }
         Ok(())
     }
 
     /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a version.
-    fn sweep(&self, work: &Workshop, claim: &InstallRecord) -> Result<(), Failure> {
+    fn delete_displaced_dirs(&self, work_dir: &WorkDir, claim: &Claim) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
-        let aside: Vec<String> = versions
+        let prefixes: Vec<String> = versions
             .map(|v| Rock::of(self.plugin, v).versioned_prefix())
             .collect();
-        let root = self.tree.join(TREE_LUA);
+        let root = self.tree.join(TREE_LUA_DIR);
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if aside.iter().any(|prefix| name.starts_with(prefix.as_str())) {
+            if prefixes
+                .iter()
+                .any(|prefix| name.starts_with(prefix.as_str()))
+            {
                 let path = entry.path();
-                work.remove_tree(&path)
+                work_dir
+                    .remove_tree(&path)
                     .map_err(|e| failed("cannot delete", &path, &e))?;
             }
         }
@@ -328,9 +363,9 @@ impl RockTree<'_> {
     }
 
     /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock without a manifest.
-    fn forget_half(&self, work: &Workshop, rock: &Rock) {
-        let place = rock.dir(self.tree);
-        let versions = place
+    fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
+        let rock_dir = rock.dir(self.tree);
+        let versions = rock_dir
             .parent()
             .and_then(|dir| fs::read_dir(dir).ok())
             .into_iter()
@@ -340,109 +375,124 @@ impl RockTree<'_> {
             .map(|e| e.path())
             .filter(|v| v.is_dir() && !v.join("rock_manifest").exists())
         {
-            if let Err(error) = work.remove_tree(&version) {
+            if let Err(error) = work_dir.remove_tree(&version) {
                 tracing::warn!(%error, path = %version.display(), "could not delete an incomplete rock");
             }
         }
     }
 
     /// The paths of those `extras` that are unchanged.
-    fn unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
-        let root = self.tree.join(TREE_LUA);
-        let same = |extra: &&FileEntry| {
+    fn find_unchanged(&self, extras: &[FileEntry]) -> Vec<PathBuf> {
+        let root = self.tree.join(TREE_LUA_DIR);
+        let is_unchanged = |extra: &&FileEntry| {
             guarded::read(root.join(&extra.path))
                 .is_ok_and(|bytes| Digest::of(&bytes) == extra.sha256)
         };
         extras
             .iter()
-            .filter(same)
+            .filter(is_unchanged)
             .map(|extra| root.join(&extra.path))
             .collect()
     }
 
+    /// Creates the tree's directories, and checks that LuaRocks's user can write to them.
+    fn ensure_writable(&self, work_dir: &WorkDir) -> io::Result<()> {
+        let rights = &work_dir.rights;
+        // Root may have made directories here, which the tree's user could not change.
+        if rights.drops_root() {
+            for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
+                let _checked_below = Place::to_change(&self.tree.join(part))
+                    .and_then(|top| guarded::tree::hand_back(&top, rights));
+            }
+        }
+        for part in [TREE_LUA_DIR, "lib/luarocks/rocks-5.1"] {
+            let dir = self.tree.join(part);
+            rights.act(|| disk::make_dirs(&dir))?;
+            // Only a real write also detects read-only mounts and quotas.
+            rights.act(|| tempfile::tempfile_in(&dir))?;
+        }
+        Ok(())
+    }
+
+    fn write_failure(&self, work_dir: &WorkDir, error: &io::Error) -> Failure {
+        let mut message = format!(
+            "the agent cannot write to the tree {} ({error})",
+            self.tree.display()
+        );
+        if work_dir.rights.drops_root() {
+            message += &format!(
+                "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree to that user",
+                work_dir.rights.user
+            );
+        }
+        Failure::new(Code::TREE_NOT_WRITABLE, message)
+    }
+
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    async fn lock(&self, work: &Workshop) -> Result<LockFile, Failure> {
-        let closed = |e: io::Error| {
-            let mut message = format!(
-                "the agent cannot write to the tree {} ({e})",
-                self.tree.display()
-            );
-            if work.rights.drops_root() {
-                message += &format!(
-                    "; it acts as user {}, who can replace LuaRocks or the tree, so give the tree to that user",
-                    work.rights.user
-                );
-            }
-            Failure::new(Code::TREE_NOT_WRITABLE, message)
-        };
-        for part in [TREE_LUA, TREE_RECORDS]
-            .into_iter()
-            .filter(|_| work.rights.drops_root())
-        {
-            let hand_back = |top| guarded::tree::hand_back(&top, &work.rights);
-            let _checked_below = Place::to_change(&self.tree.join(part)).and_then(hand_back);
-        }
-        for place in [TREE_LUA, "lib/luarocks/rocks-5.1"] {
-            let place = self.tree.join(place);
-            work.rights
-                .act(|| disk::make_dirs(&place))
-                .map_err(closed)?;
-            // Only a real write also detects read-only mounts and quotas.
-            drop(
-                work.rights
-                    .act(|| tempfile::tempfile_in(&place))
-                    .map_err(closed)?,
-            );
-        }
-        let until = Instant::now() + LOCK;
+    async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
+        let not_writable = |error| self.write_failure(work_dir, &error);
+        self.ensure_writable(work_dir).map_err(not_writable)?;
+
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         let file = loop {
             match LockFile::try_take(self.tree) {
                 Ok(file) => break file,
-                Err(TryLockError::Error(error)) => return Err(closed(error)),
-                Err(TryLockError::WouldBlock) if Instant::now() > until => {
+                Err(TryLockError::Error(error)) => return Err(not_writable(error)),
+                Err(TryLockError::WouldBlock) if Instant::now() > deadline => {
                     let message = format!(
                         "another process is changing the tree {}",
                         self.tree.display()
                     );
                     return Err(Failure::new(Code::TREE_BUSY, message));
                 }
-                Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL).await,
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
         // LuaRocks inherits the lock, so the tree stays locked if LuaRocks outlives this agent.
-        file.pass_to_children().map_err(closed)?;
+        file.pass_to_children().map_err(not_writable)?;
         Ok(file)
     }
 
     /// Fails if files of others are where the plugin would be installed.
-    async fn owned_by_others(&self, work: &Workshop, package: &Package) -> Result<(), Failure> {
-        let claim = self.claim();
+    async fn ensure_no_foreign_files(
+        &self,
+        work_dir: &WorkDir,
+        package: &Package,
+    ) -> Result<(), Failure> {
+        let claim = self.read_claim();
         let wanted = Rock::of(self.plugin, &package.version);
-        let same =
-            claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
+        // Others have installed exactly this release, which kctl can use as it is.
+        let is_same_release = claim.is_none()
+            && wanted.dir(self.tree).is_dir()
+            && self.has_release(&package.digest());
 
-        for rock in installed(self.tree) {
-            if same && rock == wanted {
+        for rock in installed_rocks(self.tree) {
+            if is_same_release && rock == wanted {
                 continue;
             }
             // A claim covers all versions of the rock, because an interrupted upgrade leaves the former one too.
             let is_in_the_way = if rock.name == wanted.name {
                 claim.is_none()
             } else {
-                self.has_modules(work, &rock).await?
+                self.has_modules(work_dir, &rock).await?
             };
             if is_in_the_way {
-                return Err(self.owned(&format!("the rock {} {}", rock.name, rock.version)));
+                return Err(
+                    self.ownership_failure(&format!("the rock {} {}", rock.name, rock.version))
+                );
             }
         }
 
-        for extra in self
-            .extras
-            .iter()
-            .filter(|e| self.tree.join(TREE_LUA).join(e.as_str()).exists())
-        {
-            if claim.as_ref().is_some_and(|c| c.extras.contains(extra)) || same {
+        if is_same_release {
+            return Ok(());
+        }
+
+        for extra in &self.extras {
+            let is_claimed = claim
+                .as_ref()
+                .is_some_and(|claim| claim.extras.contains(extra));
+            if is_claimed || !self.tree.join(TREE_LUA_DIR).join(extra).exists() {
                 continue;
             }
             let message = format!(
@@ -452,13 +502,14 @@ impl RockTree<'_> {
             return Err(Failure::new(Code::MODULE_OWNED_BY, message));
         }
 
-        let lib = self
+        // Files that no rock owns were copied by hand.
+        let c_modules_dir = self
             .tree
             .join("lib/lua/5.1/kong/plugins")
             .join(self.plugin.as_str());
-        let copies = [self.dir(), self.dir().with_extension("lua"), lib];
+        let copies = [self.dir(), self.dir().with_extension("lua"), c_modules_dir];
         match copies.into_iter().find(|copy| copy.exists()) {
-            Some(copy) if claim.is_none() && !same => Err(self.owned(&format!(
+            Some(copy) if claim.is_none() => Err(self.ownership_failure(&format!(
                 "no rock: its files were copied to {}",
                 copy.display()
             ))),
@@ -466,7 +517,7 @@ impl RockTree<'_> {
         }
     }
 
-    fn owned(&self, owner: &str) -> Failure {
+    fn ownership_failure(&self, owner: &str) -> Failure {
         let message = format!(
             "kong.plugins.{} in {} belongs to {owner}; remove it there first, or choose another tree",
             self.plugin,
@@ -476,19 +527,19 @@ impl RockTree<'_> {
     }
 
     /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of files has its name.
-    async fn has_modules(&self, work: &Workshop, rock: &Rock) -> Result<bool, Failure> {
+    async fn has_modules(&self, work_dir: &WorkDir, rock: &Rock) -> Result<bool, Failure> {
         let manifest =
             guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
         if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
             return Ok(false);
         }
-        let own = [
+        let prefixes = [
             format!("kong.plugins.{}.", self.plugin),
             format!("kong/plugins/{}/", self.plugin),
         ];
-        let modules = self.luarocks.modules(work, self.tree, rock).await?;
+        let modules = self.luarocks.modules(work_dir, self.tree, rock).await?;
         Ok(modules
             .iter()
-            .any(|module| own.iter().any(|own| module.starts_with(own))))
+            .any(|module| prefixes.iter().any(|prefix| module.starts_with(prefix))))
     }
 }

@@ -1,6 +1,8 @@
-//! Chooses the user that runs LuaRocks and changes a tree, and gives that user a directory to work in (I26).
+//! Chooses the user that runs LuaRocks, and gives that user a temporary directory to work in.
 //!
-//! Kong's package gives LuaRocks and the system's tree to Kong's user.
+//! Kong's package gives LuaRocks and the system's tree to Kong's user, who can therefore replace
+//! their code. Root must not run or write such files with its own rights (I26), so the agent acts
+//! as their owner.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -12,61 +14,64 @@ use tempfile::TempDir;
 
 use super::Packages;
 use super::disk::{failed, make_dirs, prune};
-use super::slot::{TREE_LUA, TREE_RECORDS};
+use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use crate::gateway::identity::Identity;
-use crate::gateway::kong::KongConfig;
 use crate::gateway::process::ProcessTree;
 use crate::guarded::{Place, find_other_owner};
 use crate::rights::Rights;
 
-pub(super) struct Workshop {
+/// A temporary directory, with the rights under which LuaRocks runs and a tree is changed.
+pub(super) struct WorkDir {
     pub rights: Rights,
     directory: TempDir,
 }
 
 impl Packages {
-    /// For work on a shared `tree`, or on a tree of the agent's own.
-    pub(super) fn workshop(&self, tree: Option<&Path>) -> Result<Workshop, Failure> {
-        let of_tree = tree
-            .into_iter()
-            .flat_map(|tree| [TREE_LUA, TREE_RECORDS].map(|part| tree.join(part)));
-        let other = of_tree
-            .chain(self.luarocks.find().ok())
-            .find_map(|path| find_other_owner(&path));
-        let rights = other
-            .filter(|_| !self.is_kong_root())
-            .unwrap_or_else(Rights::own);
-        let workshop = Workshop {
-            rights,
-            directory: self.staging()?,
-        };
-        if workshop.rights.drops_root() {
-            let path = workshop.path();
-            let give = || {
-                fs::set_permissions(path, Permissions::from_mode(0o755))?;
-                Place::to_change(path)?.give_to(&workshop.rights)
-            };
-            give().map_err(|error| failed("cannot work in", path, &error))?;
+    /// Prepares for work on a shared `tree`, or with `None` on a tree of the agent's own.
+    pub(super) fn create_work_dir(&self, tree: Option<&Path>) -> Result<WorkDir, Failure> {
+        let mut used_paths = Vec::new();
+        if let Some(tree) = tree {
+            used_paths.extend([tree.join(TREE_LUA_DIR), tree.join(TREE_RECORDS_DIR)]);
         }
-        Ok(workshop)
+        used_paths.extend(self.luarocks.find().ok());
+        let rights = match used_paths.iter().find_map(|path| find_other_owner(path)) {
+            // A master that is root runs that user's files at every start anyway. Then root loses
+            // nothing by running LuaRocks itself.
+            Some(owner) if !self.is_kong_root() => owner,
+            _ => Rights::own(),
+        };
+
+        let work_dir = WorkDir {
+            rights,
+            directory: self.create_staging_dir()?,
+        };
+        if work_dir.rights.drops_root() {
+            let path = work_dir.path();
+            fs::set_permissions(path, Permissions::from_mode(0o755))
+                .and_then(|()| Place::to_change(path)?.give_to(&work_dir.rights))
+                .map_err(|error| failed("cannot work in", path, &error))?;
+        }
+        Ok(work_dir)
     }
 
-    /// A master that is root runs the files of the same user at every start, so root loses nothing by running LuaRocks.
+    /// Whether Kong's master runs as root, given that the agent does.
     fn is_kong_root(&self) -> bool {
         let Some(agent) = &self.luarocks.agent else {
             return false;
         };
-        let is_root = |kong: KongConfig| {
-            Identity::find(kong.clues(), ProcessTree::of(&kong.prefix).as_ref())
-                .rights
-                .user
-                == 0
+        // In a container, `run` starts both the agent and Kong.
+        if agent.is_supervised {
+            return true;
+        }
+        let Ok(kong) = agent.kong() else {
+            return false;
         };
-        agent.is_supervised || agent.kong().is_ok_and(is_root)
+        let identity = Identity::find(kong.clues(), ProcessTree::of(&kong.prefix).as_ref());
+        identity.rights.user == 0
     }
 }
 
-impl Workshop {
+impl WorkDir {
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
@@ -79,7 +84,7 @@ impl Workshop {
         self.rights.act(|| fs::remove_dir_all(path))
     }
 
-    /// See [`prune`].
+    /// Deletes `from` and its parents, as long as they are empty and below `top`.
     pub fn prune(&self, from: &Path, top: &Path) {
         let _empty_directories_stay = self.rights.act(|| {
             prune(from, top);
@@ -94,7 +99,7 @@ impl Workshop {
             return Ok(tree.to_owned());
         }
         let view = self.path().join("view");
-        for part in [TREE_LUA, TREE_RECORDS] {
+        for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
             let link = view.join(part);
             if !link.is_symlink() {
                 self.rights.act(|| {

@@ -1,10 +1,13 @@
-//! Finds the plugins that have to change together, because they share a module that changes.
+//! Finds the *companions* of a plugin: those that have to change together with it.
+//!
+//! Plugins may bring the same Lua module, but Kong can load only one version of it. So if a new
+//! release changes such a module, the other plugins that bring it must change in the same reload.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{NodeSpec, Placement, ReleaseRef};
+use kctl_shared::spec::{NodeSpec, Placement, PluginSpec, ReleaseRef};
 
 use super::NodeObservation;
 use crate::gateway::WantedPlugins;
@@ -21,8 +24,10 @@ pub(super) enum Choice {
     Staged,
 }
 
-/// Also changes the plugins of `wanted` that conflict with its release of `plugin`, and returns their names. `None`: the files
-/// of one are not there yet. A conflict that no other release ends stays, and fails when the files are linked.
+/// Changes the companions of `plugin` in `wanted`, and their companions in turn.
+///
+/// Returns their names including `plugin`, or `None` while the files of one are not on the node. A
+/// conflict that no other release resolves stays, and fails when the files are linked.
 pub(super) fn add(
     wanted: &mut WantedPlugins,
     plugin: &PluginName,
@@ -32,41 +37,62 @@ pub(super) fn add(
 ) -> Option<BTreeSet<PluginName>> {
     let mut changed = BTreeSet::from([plugin.clone()]);
     let mut unchecked = vec![plugin.clone()];
-    while let Some(one) = unchecked.pop() {
-        let Some(own) = wanted.listed.get(&one).map(ReleaseRef::placement) else {
+    while let Some(current) = unchecked.pop() {
+        let Some(placement) = wanted.listed.get(&current).map(ReleaseRef::placement) else {
             continue;
         };
         for (other, present) in wanted.listed.clone() {
             let pair = [
-                (one.clone(), own.clone()),
+                (current.clone(), placement.clone()),
                 (other.clone(), present.placement()),
             ];
-            let conflicts = !changed.contains(&other) && observed.conflicts.contains(&pair);
-            let Some(theirs) = spec.plugins.get(&other).filter(|_| conflicts) else {
+            if changed.contains(&other) || !observed.conflicts.contains(&pair) {
+                continue;
+            }
+            let Some(other_spec) = spec.plugins.get(&other) else {
                 continue;
             };
 
-            let stays = theirs
-                .enabled
-                .as_ref()
-                .is_some_and(|enabled| enabled.is(&present));
-            let staged = theirs
-                .staged
-                .iter()
-                .find(|r| choice == Choice::Staged && !r.is(&present));
-            let next = match staged {
-                _ if !stays => theirs.enabled.as_ref(),
-                Some(staged) => Some(staged),
+            let next_release = match find_change(other_spec, &present, choice) {
+                Some(Change::To(release)) => Some(release),
+                Some(Change::Disable) => None,
                 None => continue,
             };
-            if next.is_some_and(|next| !observed.has_stored(&other, next)) {
+            if next_release.is_some_and(|next_release| !observed.has_stored(&other, next_release)) {
                 return None;
             }
 
-            wanted.change(&other, next);
+            wanted.change(&other, next_release);
             changed.insert(other.clone());
             unchecked.push(other);
         }
     }
     Some(changed)
+}
+
+enum Change<'a> {
+    To(&'a ReleaseRef),
+    Disable,
+}
+
+/// Finds how the spec lets a companion get away from its `present` release.
+fn find_change<'a>(
+    spec: &'a PluginSpec,
+    present: &ReleaseRef,
+    choice: Choice,
+) -> Option<Change<'a>> {
+    let Some(enabled) = &spec.enabled else {
+        return Some(Change::Disable);
+    };
+    if !enabled.is(present) {
+        return Some(Change::To(enabled));
+    }
+    match choice {
+        Choice::Enabled => None,
+        Choice::Staged => spec
+            .staged
+            .iter()
+            .find(|release| !release.is(present))
+            .map(Change::To),
+    }
 }

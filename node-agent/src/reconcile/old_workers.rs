@@ -1,4 +1,7 @@
-//! Limits the old workers that reloads leave behind. The limit keeps room for the way back, which passes it (I24).
+//! Delays a change while too many old workers run.
+//!
+//! After a reload, the former set of workers lives on until its requests end, and keeps its memory.
+//! The limit leaves room for a rollback, which never waits for old workers (I24).
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::codes::Code;
@@ -13,40 +16,41 @@ use super::NodeObservation;
 const SETS_OF_A_ROLLBACK: usize = 2;
 
 /// Why the change that an operation wants for the plugin does not begin yet.
+// RENAME: find_obstacle
 pub fn obstacle(
     plugin: &PluginName,
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) -> Option<Failure> {
-    let wanted = spec.plugins.get(plugin)?;
+    let plugin_spec = spec.plugins.get(plugin)?;
     let kong = &observed.kong;
     // Outside of an operation, the node repairs itself or catches up, perhaps with a rollback.
-    let is_change = !wanted.operation.is_empty()
-        && wanted.enabled.as_ref() != observed.proven.listed.get(plugin);
+    let is_change = !plugin_spec.operation.is_empty()
+        && plugin_spec.enabled.as_ref() != observed.proven.listed.get(plugin);
     // After a crash of the agent, Kong may run the change already.
     let has_begun = kong.prepared_link_dir != observed.proven.link_dir;
     if !is_change || has_begun {
         return None;
     }
 
-    let usual = observed.policy.max_old_sets;
+    let usual_limit = observed.policy.max_old_sets;
     let limit = match spec.purpose(plugin) {
-        _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual,
-        Purpose::Change => usual,
-        Purpose::Fix => usual.saturating_add(SETS_OF_A_ROLLBACK),
+        _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual_limit,
+        Purpose::Change => usual_limit,
+        Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),
         Purpose::Return | Purpose::Rescue => return None,
     };
     if kong.old_sets < limit && !kong.lacks_memory {
         return None;
     }
     let sets = plural::count(kong.old_sets, "earlier configuration");
-    let memory = if kong.lacks_memory {
+    let memory_note = if kong.lacks_memory {
         ", and leave too little memory for a change and its rollback"
     } else {
         ""
     };
     let message = format!(
-        "workers of {sets} still serve long requests{memory}; the next reload waits for them \
+        "workers of {sets} still serve long requests{memory_note}; the next reload waits for them \
          (nginx_main_worker_shutdown_timeout limits how long)"
     );
     Some(Failure::new(Code::TOO_MANY_OLD_WORKERS, message))

@@ -1,4 +1,14 @@
-//! Decides the next step for one plugin, independently of the others.
+//! Decides the next step for one plugin, independently of the others. The first that applies wins:
+//!
+//! 1. Fetch missing or damaged files.
+//! 2. Run the preflight that the spec asks for.
+//! 3. If Kong is down, *arrange* the release for its next start.
+//! 4. If Kong runs, reload it, after a preflight of the new list.
+//! 5. Delete files that nothing needs any more.
+//!
+//! A plugin is *listed* if Kong's `plugins` setting names it: in kong.conf, or in the *prepared*
+//! configuration that `kong prepare` has rendered from it. The *proven* list is the last one that
+//! Kong was seen to run. A *foreign* plugin is listed, but not by this agent.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -16,13 +26,14 @@ use crate::attempts::Attempts;
 use crate::gateway::{Preflight, WantedPlugins};
 
 /// The next step for one plugin.
-pub(super) enum Next {
+pub(super) enum NextStep {
+    /// An action that needs no reload.
     Now(Box<Action>),
-    /// Everything is prepared; only the reload is missing.
-    Turn,
+    /// Only the reload is missing. The caller combines it with those of other plugins.
+    Reload,
 }
 
-impl Next {
+impl NextStep {
     fn now(action: Action) -> Self {
         Self::Now(Box::new(action))
     }
@@ -38,25 +49,24 @@ pub(super) struct PluginRound<'a> {
 }
 
 impl PluginRound<'_> {
-    pub(super) fn next(&self) -> Option<Next> {
+    pub(super) fn next_step(&self) -> Option<NextStep> {
         if self.is_held() {
-            // An operation may prepare another release, but the present state stays.
-            return if self.spec.operation.is_empty() || !self.may_try() {
-                None
-            } else {
-                self.work()
-            };
+            // An operation may stage another release, but the present state stays.
+            let may_stage = !self.spec.operation.is_empty() && self.may_try();
+            return if may_stage { self.plan_staging() } else { None };
         }
-        self.towards().or_else(|| self.delete().map(Next::now))
+        self.plan_change()
+            .or_else(|| self.plan_delete().map(NextStep::now))
     }
 
     /// The next step towards the wanted files and list.
-    fn towards(&self) -> Option<Next> {
-        self.may_try().then(|| {
-            self.work()
-                .or_else(|| self.arrange())
-                .or_else(|| self.list())
-        })?
+    fn plan_change(&self) -> Option<NextStep> {
+        if !self.may_try() {
+            return None;
+        }
+        self.plan_staging()
+            .or_else(|| self.plan_arrange())
+            .or_else(|| self.plan_reload())
     }
 
     fn may_try(&self) -> bool {
@@ -65,64 +75,71 @@ impl PluginRound<'_> {
     }
 
     /// Fetches missing files and runs the preflight that the spec asks for.
-    fn work(&self) -> Option<Next> {
+    fn plan_staging(&self) -> Option<NextStep> {
         let plugin = self.plugin;
         let grant = self.spec.grant;
-        if let Some(release) = self
-            .spec
-            .staged
-            .iter()
-            .find(|r| !self.observed.has_stored(plugin, r) || self.is_damaged(r))
-        {
+        let missing_release =
+            self.spec.staged.iter().find(|release| {
+                !self.observed.has_stored(plugin, release) || self.is_damaged(release)
+            });
+        if let Some(release) = missing_release {
             let release = release.clone();
-            return Some(Next::now(Action::Fetch {
+            return Some(NextStep::now(Action::Fetch {
                 plugin: plugin.clone(),
                 grant,
                 release,
             }));
         }
-        let is_due = |release: &&ReleaseRef| {
-            !self
-                .attempts
-                .has_passed_step(plugin, grant, release, how(self.spec))
-        };
-        let release = self.spec.preflight.as_ref().filter(is_due)?;
-        Some(Next::now(self.preflight(Some(release), how(self.spec))))
+
+        let release = self.spec.preflight.as_ref()?;
+        let level = how(self.spec);
+        if self.attempts.has_passed_step(plugin, grant, release, level) {
+            return None;
+        }
+        Some(NextStep::now(self.preflight_action(Some(release), level)))
     }
 
     /// Changes the release for the next start of a Kong that is down.
-    fn arrange(&self) -> Option<Next> {
-        let seen = self.observed;
+    fn plan_arrange(&self) -> Option<NextStep> {
+        let observed = self.observed;
         let enabled = self.spec.enabled.as_ref();
-        if seen.kong.facts.state != KongState::Down || self.is_foreign() {
+        if observed.kong.facts.state != KongState::Down || self.is_foreign() {
             return None;
         }
-        let awaits = seen.next_start.awaits(self.plugin);
+        let awaits_start = observed.next_start.awaits(self.plugin);
         let is_due = match enabled {
             Some(_) => {
-                !self.has_release()
-                    || (awaits && seen.policy.heal && undone(seen).any(|p| p == self.plugin))
+                !self.has_proven_release()
+                    || (awaits_start && observed.policy.heal && self.is_dropped_from_conf())
             }
-            // Only a name that Kong has never read. Any other removal needs a running Kong as its proof.
-            None => awaits && !self.is_named_in(&seen.kong.prepared_plugins),
+            // Remove only a name that Kong has never read. Any other removal needs a running Kong
+            // as its proof.
+            None => awaits_start && !self.is_named_in(&observed.kong.prepared_plugins),
         };
-        let plugin = self.plugin.clone();
-        let grant = self.spec.grant;
-        is_due.then(|| {
-            Next::now(Action::Arrange {
-                plugin,
-                grant,
-                wanted: self.wanted(enabled),
-            })
-        })
+        if !is_due {
+            return None;
+        }
+        Some(NextStep::now(Action::Arrange {
+            plugin: self.plugin.clone(),
+            grant: self.spec.grant,
+            wanted: self.list_with(enabled),
+        }))
     }
 
     /// Whether the release to enable is the proven or arranged one.
-    fn has_release(&self) -> bool {
-        let listed = self.observed.proven.listed.get(self.plugin);
-        listed
-            .zip(self.spec.enabled.as_ref())
-            .is_some_and(|(listed, enabled)| listed.is(enabled))
+    fn has_proven_release(&self) -> bool {
+        match (
+            self.observed.proven.listed.get(self.plugin),
+            &self.spec.enabled,
+        ) {
+            (Some(proven), Some(enabled)) => proven.is(enabled),
+            _ => false,
+        }
+    }
+
+    /// Whether others have edited kong.conf so that the next reload would drop the plugin.
+    fn is_dropped_from_conf(&self) -> bool {
+        undone(self.observed).any(|plugin| plugin == self.plugin)
     }
 
     /// Whether Kong is down, and both its written and its prepared configuration have the release to enable.
@@ -130,10 +147,11 @@ impl PluginRound<'_> {
         let kong = &self.observed.kong;
         is_ready_to_start(self.observed)
             && kong.prepared_link_dir == kong.conf_link_dir
-            && self.has_release()
+            && self.has_proven_release()
     }
 
-    fn list(&self) -> Option<Next> {
+    /// Asks for a reload if the running Kong differs from the spec, or first for its preflight.
+    fn plan_reload(&self) -> Option<NextStep> {
         // Kong must run for this; the status says why it does not.
         if self.observed.kong.facts.state != KongState::Running
             || self.is_as_wanted()
@@ -141,23 +159,27 @@ impl PluginRound<'_> {
         {
             return None;
         }
+        // The reloads for repairs are used up (I21). Restoring kong.conf takes none.
         if self.observed.repairs_stopped.is_some()
             && self.needs_repair()
             && !self.only_conf_differs()
         {
             return None;
         }
+
         let enabled = self.spec.enabled.as_ref();
-        let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
+        let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_proven_release();
         if !is_arranged
             && !self.gives_back()
             && !self
                 .attempts
                 .has_passed(self.plugin, enabled, Preflight::Parse)
         {
-            return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
+            return Some(NextStep::now(
+                self.preflight_action(enabled, Preflight::Parse),
+            ));
         }
-        Some(Next::Turn)
+        Some(NextStep::Reload)
     }
 
     /// Whether the spec asks for what was proven, but the node differs from it.
@@ -165,21 +187,23 @@ impl PluginRound<'_> {
         self.was_proven() && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
     }
 
+    /// Whether the proven list has the plugin as the spec wants it: with that release, or not at all.
     fn was_proven(&self) -> bool {
         match self.spec.enabled {
-            Some(_) => self.has_release(),
+            Some(_) => self.has_proven_release(),
             None => !self.observed.proven.listed.contains_key(self.plugin),
         }
     }
 
     /// Whether restoring kong.conf is all the repair, so that it takes no reload.
     fn only_conf_differs(&self) -> bool {
-        let seen = self.observed;
-        seen.proof_holds && seen.tainted.is_empty() && undone(seen).any(|p| p == self.plugin)
+        let observed = self.observed;
+        observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 
-    /// Whether the plugin is in use and ready, but not in the directive. Kong rejects every list without it.
-    pub(super) fn is_missed(&self) -> bool {
+    /// Whether the plugin is in use and ready for its reload, but not listed in kong.conf. Kong rejects
+    /// every list without it.
+    pub(super) fn is_required_but_unlisted(&self) -> bool {
         let kong = &self.observed.kong;
         kong.enabled_in_cluster
             .as_ref()
@@ -191,15 +215,15 @@ impl PluginRound<'_> {
                 .attempts
                 .failure(self.plugin, self.spec.grant)
                 .is_none()
-            && self.work().is_none()
-            && matches!(self.list(), Some(Next::Turn))
+            && self.plan_staging().is_none()
+            && matches!(self.plan_reload(), Some(NextStep::Reload))
     }
 
-    fn preflight(&self, release: Option<&ReleaseRef>, how: Preflight) -> Action {
+    fn preflight_action(&self, release: Option<&ReleaseRef>, how: Preflight) -> Action {
         let plugins = [(self.plugin.clone(), self.spec.grant)].into();
         Action::Preflight {
             plugins,
-            wanted: self.wanted(release),
+            wanted: self.list_with(release),
             how,
         }
     }
@@ -208,14 +232,15 @@ impl PluginRound<'_> {
     fn is_damaged(&self, release: &ReleaseRef) -> bool {
         let damaged = self.observed.damaged.get(self.plugin);
         // With method `path`, others own the files.
-        let ours = !matches!(release.method, Method::Path { .. });
-        ours && self.observed.policy.heal
-            && damaged.is_some_and(|d| d.contains(&release.placement()))
+        let owns_files = !matches!(release.method, Method::Path { .. });
+        owns_files
+            && self.observed.policy.heal
+            && damaged.is_some_and(|placements| placements.contains(&release.placement()))
     }
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed to the right
     /// plugin.
-    fn wanted(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
+    fn list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         wanted.link_dir = None;
         wanted.change(self.plugin, release);
@@ -224,7 +249,7 @@ impl PluginRound<'_> {
 
     /// The plugins that a reload for this one has to change, itself included; `None` while files of one are missing.
     pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
-        let mut wanted = self.wanted(self.spec.enabled.as_ref());
+        let mut wanted = self.list_with(self.spec.enabled.as_ref());
         companions::add(
             &mut wanted,
             self.plugin,
@@ -234,116 +259,134 @@ impl PluginRound<'_> {
         )
     }
 
+    /// Whether Kong needs no change for this plugin.
     fn is_as_wanted(&self) -> bool {
-        let seen = self.observed;
+        let observed = self.observed;
         match &self.spec.enabled {
             Some(_) => {
-                let drifted = seen.policy.heal
-                    && (seen.tainted.contains(self.plugin)
-                        || undone(seen).any(|p| p == self.plugin));
-                self.was_proven() && seen.proof_holds && !drifted
+                let has_drifted = observed.policy.heal
+                    && (observed.tainted.contains(self.plugin) || self.is_dropped_from_conf());
+                self.was_proven() && observed.proof_holds && !has_drifted
             }
             None => {
-                self.was_proven() && (self.is_foreign() || (self.is_gone() && !self.is_unsure()))
+                self.was_proven()
+                    && (self.is_foreign() || (self.is_gone() && !self.is_loaded_state_unknown()))
             }
         }
     }
 
-    /// Whether nothing that the agent started can still load the plugin: neither the directive, nor an edit with an
+    /// Whether nothing that the agent started can still load the plugin: neither `plugins`, nor an edit with an
     /// unknown outcome, nor workers that read such an edit.
     pub(super) fn is_gone(&self) -> bool {
         let kong = &self.observed.kong;
-        let ours = self.observed.managed.contains(self.plugin);
-        let runs = kong
+        let is_managed = self.observed.managed.contains(self.plugin);
+        let is_loaded = kong
             .loaded
             .as_ref()
-            .is_some_and(|l| l.contains_key(self.plugin.as_str()));
-        let settled = kong.facts.old_workers == 0;
-        !self.is_listed()
-            && !(ours && (kong.unproven.contains(self.plugin.as_str()) || (runs && settled)))
+            .is_some_and(|loaded| loaded.contains_key(self.plugin.as_str()));
+        let has_no_old_workers = kong.facts.old_workers == 0;
+        let has_unproven_edit = kong.unproven.contains(self.plugin.as_str());
+        let may_be_loaded = has_unproven_edit || (is_loaded && has_no_old_workers);
+        if self.is_listed() {
+            return false;
+        }
+        !is_managed || !may_be_loaded
     }
 
     /// Whether it is unknown what the workers have loaded. Only a reload settles that.
-    fn is_unsure(&self) -> bool {
+    fn is_loaded_state_unknown(&self) -> bool {
         let kong = &self.observed.kong;
-        let ours = self.observed.managed.contains(self.plugin);
-        ours && !kong.facts.has_admin_api && kong.loaded.is_none()
+        let is_managed = self.observed.managed.contains(self.plugin);
+        is_managed && !kong.facts.has_admin_api && kong.loaded.is_none()
     }
 
-    /// Whether the directive names the plugin, in kong.conf or in the prepared configuration.
+    /// Whether `plugins` names the plugin, in kong.conf or in the prepared configuration.
     fn is_listed(&self) -> bool {
         let kong = &self.observed.kong;
         self.is_named_in(&kong.conf_plugins) || self.is_named_in(&kong.prepared_plugins)
     }
 
     fn is_named_in(&self, list: &Option<Vec<String>>) -> bool {
-        list.iter().flatten().any(|n| n == self.plugin.as_str())
+        list.iter()
+            .flatten()
+            .any(|name| name == self.plugin.as_str())
     }
 
     /// Whether a cluster restored from a backup wants a state that the node does not have. A person decides which is
     /// right.
     pub(super) fn is_held(&self) -> bool {
-        let seen = self.observed;
-        if seen.held.get(self.plugin) != Some(&self.spec.enabled) {
+        let observed = self.observed;
+        if observed.held.get(self.plugin) != Some(&self.spec.enabled) {
             return false;
         }
         let wanted: BTreeSet<Placement> =
             self.spec.staged.iter().map(ReleaseRef::placement).collect();
-        let stored = seen.stored.get(self.plugin);
-        !self.was_proven() || stored.map_or(!wanted.is_empty(), |stored| *stored != wanted)
+        let stored = observed.stored.get(self.plugin);
+        let has_other_files = match stored {
+            Some(stored) => *stored != wanted,
+            None => !wanted.is_empty(),
+        };
+        !self.was_proven() || has_other_files
     }
 
-    /// Whether the plugin is in the directive, but this agent did not add it.
+    /// Whether the plugin is listed, but this agent has neither added it nor is to adopt it.
     pub(super) fn is_foreign(&self) -> bool {
         !self.observed.managed.contains(self.plugin)
             && (!self.spec.adopt || self.gives_back())
             && self.is_listed()
     }
 
-    /// Whether the spec rolls a takeover back, so that the plugin stays in the directive.
+    /// Whether the spec rolls a takeover back, so that the plugin stays listed for its former owner.
     pub(super) fn gives_back(&self) -> bool {
         self.observed.takeovers.gives_back(self.plugin, self.spec)
     }
 
-    /// Deletes files that neither the directive, nor a proof, nor a running worker of any age needs.
-    fn delete(&self) -> Option<Action> {
-        let keep: BTreeSet<_> = self.spec.staged.iter().map(ReleaseRef::placement).collect();
-        let proven = self
-            .observed
-            .proven
-            .listed
-            .get(self.plugin)
-            .map(ReleaseRef::placement);
-        let kong = &self.observed.kong;
-        let old_workers = kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted();
-        if old_workers
-            || self
-                .attempts
-                .is_pausing(self.plugin, self.spec.grant, self.now)
-        {
+    /// Deletes files that neither `plugins`, nor the proven list, nor a worker of any age needs (I1).
+    fn plan_delete(&self) -> Option<Action> {
+        let is_pausing = self
+            .attempts
+            .is_pausing(self.plugin, self.spec.grant, self.now);
+        if is_pausing || self.may_kong_need_old_files() {
             return None;
         }
-        // A plugin that others listed is not loaded from kctl's files, which were never linked.
-        if self.spec.enabled.is_none() && !self.is_foreign() {
-            // Keep the files while Kong could still load the plugin.
-            let running = kong
-                .loaded
-                .as_ref()
-                .is_none_or(|l| l.contains_key(self.plugin.as_str()));
-            let unknown = kong.facts.state == KongState::Running && running;
-            if self.is_listed() || unknown || proven.is_some() {
-                return None;
-            }
-        } else if self.spec.enabled.is_some() && !self.is_as_wanted() && !self.starts_as_wanted() {
-            return None;
-        }
+
+        let proven = self.observed.proven.listed.get(self.plugin);
+        let needed: BTreeSet<_> = self
+            .spec
+            .staged
+            .iter()
+            .chain(proven)
+            .map(ReleaseRef::placement)
+            .collect();
         let stored = self.observed.stored.get(self.plugin)?;
         let placement = stored
             .iter()
-            .find(|p| !keep.contains(*p) && Some(*p) != proven.as_ref())?;
+            .find(|placement| !needed.contains(*placement))?;
         Some(Action::Delete {
             plugin: self.plugin.clone(),
             placement: placement.clone(),
         })
+    }
+
+    /// Whether Kong could still load files of the plugin that the spec no longer names.
+    fn may_kong_need_old_files(&self) -> bool {
+        let kong = &self.observed.kong;
+        if kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted() {
+            return true;
+        }
+        if self.spec.enabled.is_some() {
+            return !self.is_as_wanted() && !self.starts_as_wanted();
+        }
+        // A plugin that others listed is not loaded from kctl's files, which were never linked.
+        if self.is_foreign() {
+            return false;
+        }
+
+        let may_be_loaded = kong.facts.state == KongState::Running
+            && kong
+                .loaded
+                .as_ref()
+                .is_none_or(|loaded| loaded.contains_key(self.plugin.as_str()));
+        self.is_listed() || may_be_loaded || self.observed.proven.listed.contains_key(self.plugin)
     }
 }

@@ -8,21 +8,27 @@ use parking_lot::Mutex;
 
 use super::Rights;
 
-/// Every observation may ask for the owner of a link.
-const VALID_FOR: Duration = Duration::from_secs(30);
+/// How long a lookup is cached. It starts processes, and every observation of Kong may need one.
+const CACHE_TTL: Duration = Duration::from_secs(30);
 
-static KNOWN: Mutex<BTreeMap<String, (Instant, Option<Rights>)>> = Mutex::new(BTreeMap::new());
+static CACHE: Mutex<BTreeMap<String, Lookup>> = Mutex::new(BTreeMap::new());
+
+struct Lookup {
+    at: Instant,
+    /// `None` if there is no such user.
+    rights: Option<Rights>,
+}
 
 impl Rights {
     /// The rights of a login of the user with this name or number.
     pub fn of_account(name: &str) -> Option<Self> {
-        let mut known = KNOWN.lock();
-        known.retain(|_, (asked, _)| asked.elapsed() < VALID_FOR);
-        known
-            .entry(name.to_owned())
-            .or_insert_with(|| (Instant::now(), find_user(name)))
-            .1
-            .clone()
+        let mut cache = CACHE.lock();
+        cache.retain(|_, lookup| lookup.at.elapsed() < CACHE_TTL);
+        let lookup = cache.entry(name.to_owned()).or_insert_with(|| Lookup {
+            at: Instant::now(),
+            rights: find_user(name),
+        });
+        lookup.rights.clone()
     }
 
     /// The rights of a file's owner. The file's group counts only for a user without an account.
@@ -32,16 +38,16 @@ impl Rights {
 }
 
 fn find_user(name: &str) -> Option<Rights> {
-    let ask = |option: &str| -> Option<BTreeSet<u32>> {
+    let query_ids = |option: &str| -> Option<BTreeSet<u32>> {
         run("id", &[option, "--", name])?
             .split_whitespace()
             .map(|number| number.parse().ok())
             .collect()
     };
-    let user = *ask("-u")?.first()?;
-    let group = *ask("-g")?.first()?;
+    let user = *query_ids("-u")?.first()?;
+    let group = *query_ids("-g")?.first()?;
     Some(Rights {
-        groups: ask("-G")?,
+        groups: query_ids("-G")?,
         ..Rights::new(user, group)
     })
 }
@@ -49,6 +55,7 @@ fn find_user(name: &str) -> Option<Rights> {
 /// The number of the group with this name or number.
 pub(crate) fn find_group(name: &str) -> Option<u32> {
     name.parse().ok().or_else(|| {
+        // The line is NAME:PASSWORD:ID:MEMBERS.
         run("getent", &["group", name])?
             .split(':')
             .nth(2)?

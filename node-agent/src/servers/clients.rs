@@ -1,4 +1,5 @@
-//! Records which of Kong's workers may use a server. A worker does not show its socket, and connects only when it needs to.
+//! Records which of Kong's workers may use a plugin server, so that it runs as long as one of them.
+//! This cannot be observed: a worker does not show its socket, and connects only when it needs to.
 //!
 //! The record is in the server's home, because the agent, the doctor and commands with `--local` all reload Kong.
 
@@ -18,23 +19,26 @@ const FILE: &str = "workers.json";
 /// The workers that may use a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Clients {
-    /// Nothing is known about them.
+    /// Nothing is known, so every worker may use it.
     #[default]
     Any,
-    /// Any but these, which are older than the server.
+    /// Every worker except these, which are older than the server.
     Except(BTreeSet<ProcessId>),
-    /// These old ones. Kong forks no more workers with this server.
+    /// Only these old workers. Kong forks no more workers with this server.
     Only(BTreeSet<ProcessId>),
-    /// Any. A rollback under this master gave the server to new workers too, because its successor failed.
+    /// Every worker. A rollback under this master gave the server to new workers too, because the
+    /// server meant for them failed with `why`.
     Shared { master: ProcessId, why: String },
 }
 
 impl Clients {
     /// The workers that Kong forks from now on.
+    // RENAME: forked_after
     pub fn after(tree: &ProcessTree) -> Self {
         Self::Except(tree.workers.iter().map(|worker| worker.id).collect())
     }
 
+    // RENAME: contains
     pub fn include(&self, worker: ProcessId) -> bool {
         match self {
             Self::Any | Self::Shared { .. } => true,
@@ -43,12 +47,14 @@ impl Clients {
         }
     }
 
-    /// Whether one of them takes new connections.
+    /// Whether one of these workers takes new connections.
+    // RENAME: is_any_serving
     pub fn serve_in(&self, tree: &ProcessTree) -> bool {
         tree.serving().any(|worker| self.include(worker))
     }
 
-    /// Whether one of them may run. That is unknown while the master forks workers.
+    /// Whether one of these workers may still run. While the master forks workers, assume so.
+    // RENAME: may_any_run
     pub fn may_run_in(&self, tree: &ProcessTree) -> bool {
         !tree.is_settled() || tree.workers.iter().any(|worker| self.include(worker.id))
     }

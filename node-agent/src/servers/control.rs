@@ -1,9 +1,12 @@
-//! Starts, checks and stops a server from outside its keeper. Every function may block.
+//! Starts, checks and stops the server of a plugin in Go, on behalf of the agent or a command.
+//!
+//! The server is not a child of this process: its [`keeper`] runs and restarts it. So this file
+//! finds it through its socket, the keeper's lock, and command lines in `/proc`. Every function may
+//! block.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -19,26 +22,28 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::keeper_copy::OWN_PROGRAM;
-use super::{Server, is_locked, keeper};
+use super::{Server, User, is_locked, keeper};
 use crate::gateway::process::{self, control_groups};
 use crate::guarded;
 
 /// How long a server may take to listen.
+// RENAME: START_TIMEOUT
 pub const START: Duration = Duration::from_secs(20);
-/// How long a server on trial has to stay up after it listens.
-const TRIAL: Duration = Duration::from_millis(300);
+/// How long a server has to stay up in a preflight, after it listens.
+const MIN_PREFLIGHT_UPTIME: Duration = Duration::from_millis(300);
 /// How long a server may take to end by itself.
-const STOP: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Server {
     /// Whether its keeper or the server itself runs.
     pub fn is_running(&self) -> bool {
-        self.is_kept() || self.connect().is_ok()
+        self.has_keeper() || self.connect().is_ok()
     }
 
-    fn is_kept(&self) -> bool {
-        is_locked(&self.work())
+    /// Whether a keeper runs. It holds a lock on the server's working directory.
+    fn has_keeper(&self) -> bool {
+        is_locked(&self.work_dir())
     }
 
     /// Starts the keeper if it should run and does not. Returns whether it did.
@@ -46,7 +51,7 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`.
     pub fn keep_running(&self) -> Result<bool, Failure> {
-        if self.user().is_none() || self.is_kept() {
+        if self.user().is_none() || self.has_keeper() {
             return Ok(false);
         }
 
@@ -59,11 +64,11 @@ impl Server {
             .current_dir("/")
             .stdin(Stdio::null());
         let why = match detach.output() {
-            Ok(ended) if ended.status.success() => return Ok(true),
-            Ok(ended) => String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
+            Ok(output) if output.status.success() => return Ok(true),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        Err(self.down(&format!(
+        Err(self.down_failure(&format!(
             "cannot start: {why}; Kong's workers must be able to run programs in {}, so check its modes and that it is not \
              mounted noexec",
             self.lua_dir.display()
@@ -74,9 +79,9 @@ impl Server {
     /// depends on may still be starting.
     ///
     /// # Errors
-    /// `PLUGIN_SERVER_DOWN`, with the server's last words.
+    /// `PLUGIN_SERVER_DOWN`, with the server's last output.
     pub fn start(&self) -> Result<(), Failure> {
-        self.start_despite(u64::MAX, START)
+        self.start_and_wait(u64::MAX, START)
     }
 
     /// As [`Self::start`], but gives up at the first exit, or after `limit`.
@@ -84,36 +89,36 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`.
     pub fn start_once(&self, limit: Duration) -> Result<(), Failure> {
-        self.start_despite(0, limit)
+        self.start_and_wait(0, limit)
     }
 
-    fn start_despite(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
+    fn start_and_wait(&self, allowed_exits: u64, limit: Duration) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
         };
         if self.connect().err() == Some(Errno::ACCESS) {
-            return Err(self.down(&format!(
+            return Err(self.down_failure(&format!(
                 "runs as user {}; only that user and root can load the plugin",
                 user.id
             )));
         }
-        let before = self.exits().count;
+        let earlier_exits = self.exits().count;
         let deadline = Instant::now() + limit;
         self.keep_running()?;
 
         while self.connect().is_err() {
             let exits = self.exits();
-            let new_exits = exits.count.saturating_sub(before);
+            let new_exits = exits.count.saturating_sub(earlier_exits);
             let is_late = Instant::now() > deadline;
             if new_exits > allowed_exits || (is_late && new_exits > 0) {
-                return Err(self.down(&format!("does not start: it {}", exits.last)));
+                return Err(self.down_failure(&format!("does not start: it {}", exits.last)));
             } else if is_late {
-                return Err(self.down(&format!(
+                return Err(self.down_failure(&format!(
                     "does not listen on {} after {limit:?}",
                     self.socket().display()
                 )));
             }
-            sleep(POLL);
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -122,54 +127,61 @@ impl Server {
     ///
     /// # Errors
     /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
+    // RENAME: preflight
     pub fn try_out(&self) -> Result<(), Failure> {
-        let Some(user) = self.user().filter(|_| !self.is_running()) else {
+        let Some(user) = self.user() else {
             return Ok(());
         };
-        let plugin = &self.plugin;
-        let own = Architecture::own_name();
-
-        let described = fs::read(self.files().join(DUMP))
-            .ok()
-            .and_then(|text| Dump::parse(&text).ok());
-        let why = match Dump::query(
-            &self.executable(),
-            Some((user.id, user.group)),
-            &self.variables(),
-        ) {
-            Ok(dump)
-                if described
-                    .as_ref()
-                    .is_some_and(|described| described.plugin() == dump.plugin()) =>
-            {
-                None
-            }
-            Ok(dump) => Some(format!(
-                "describes {} {}, and differs from the {DUMP} of the release; build all executables from the same sources",
-                dump.name(),
-                dump.version()
-            )),
-            Err(why) => Some(why),
-        };
-        if let Some(why) = why {
-            let message = format!("the executable of {plugin} for {own} with -dump {why}");
+        if self.is_running() {
+            return Ok(());
+        }
+        if let Err(why) = self.check_dump(&user) {
+            let plugin = &self.plugin;
+            let architecture = Architecture::own_name();
+            let message = format!("the executable of {plugin} for {architecture} with -dump {why}");
             return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
         }
 
-        let exits = self.exits().count;
+        let earlier_exits = self.exits().count;
         let outcome = self.start_once(START).and_then(|()| {
-            sleep(TRIAL);
-            self.exit_since(exits).map_or(Ok(()), Err)
+            sleep(MIN_PREFLIGHT_UPTIME);
+            match self.exit_since(earlier_exits) {
+                Some(failure) => Err(failure),
+                None => Ok(()),
+            }
         });
         self.stop();
         outcome
     }
 
+    /// Checks that the executable describes itself (`-dump`) as the dump file of its release does.
+    fn check_dump(&self, user: &User) -> Result<(), String> {
+        let expected = fs::read(self.files().join(DUMP))
+            .ok()
+            .and_then(|text| Dump::parse(&text).ok());
+        let dump = Dump::query(
+            &self.executable(),
+            Some((user.id, user.group)),
+            &self.variables(),
+        )?;
+        if expected.is_some_and(|expected| expected.plugin() == dump.plugin()) {
+            return Ok(());
+        }
+        Err(format!(
+            "describes {} {}, and differs from the {DUMP} of the release; build all executables from the same sources",
+            dump.name(),
+            dump.version()
+        ))
+    }
+
     /// The latest exit, if the server has had more than `count`.
     pub fn exit_since(&self, count: u64) -> Option<Failure> {
-        Some(self.exits())
-            .filter(|exits| exits.count > count)
-            .map(|exits| self.down(&exits.last))
+        let exits = self.exits();
+        if exits.count > count {
+            Some(self.down_failure(&exits.last))
+        } else {
+            None
+        }
     }
 
     /// Proves that the socket accepts, and that the release's executable listens on it.
@@ -182,17 +194,18 @@ impl Server {
             .connect()
             .and_then(rustix::net::sockopt::socket_peercred);
         let peer = peer.map_err(|error| {
-            self.down(&format!("does not accept on {}: {error}", socket.display()))
+            self.down_failure(&format!("does not accept on {}: {error}", socket.display()))
         })?;
 
         let pid = peer.pid.as_raw_pid();
         let expected = self.executable();
-        let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
+        let is_expected = match has_same_content(Path::new(&format!("/proc/{pid}/exe")), &expected)
+        {
             // In a container, even root may not look at the program of another user.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                self.running(&expected).contains(&peer.pid)
+                self.find_processes(&expected).contains(&peer.pid)
             }
-            Err(error) => return Err(self.down(&format!("has ended: {error}"))),
+            Err(error) => return Err(self.down_failure(&format!("has ended: {error}"))),
             Ok(is_same) => is_same,
         };
         if is_expected {
@@ -209,78 +222,91 @@ impl Server {
     /// Ends the keeper and the server, and waits for that.
     pub fn stop(&self) {
         let program = self.executable();
-        self.end(&self.keeper(), Signal::KILL);
-        self.end(&program, Signal::TERM);
-        self.end(&program, Signal::KILL);
+        // The keeper goes first, because it would restart the server.
+        self.signal_and_wait(&self.keeper(), Signal::KILL);
+        self.signal_and_wait(&program, Signal::TERM);
+        self.signal_and_wait(&program, Signal::KILL);
         let _absent = guarded::remove_file(&self.socket());
     }
 
     /// Signals the processes that run `program` for this server, and waits for their end.
-    pub(super) fn end(&self, program: &Path, signal: Signal) {
-        let pids = self.running(program);
-        let deadline = Instant::now() + STOP;
+    pub(super) fn signal_and_wait(&self, program: &Path, signal: Signal) {
+        let pids = self.find_processes(program);
+        let deadline = Instant::now() + STOP_TIMEOUT;
         for pid in &pids {
             let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
         }
-        while pids.iter().any(|pid| self.runs(*pid, program)) && Instant::now() < deadline {
-            sleep(POLL);
+        while pids.iter().any(|pid| self.is_process_of(*pid, program)) && Instant::now() < deadline
+        {
+            sleep(POLL_INTERVAL);
         }
     }
 
-    /// Moves the keeper and the server into the control groups of the process `kong`, so that they outlive the login or the unit
+    /// Moves the keeper and the server into the control groups of the process `kong_pid`, so that they outlive the login or the unit
     /// that started them.
     ///
     /// # Errors
     /// `PLUGIN_SERVER_MAY_END`.
-    pub fn join(&self, kong: i32) -> Result<(), Failure> {
+    // RENAME: join_control_groups
+    pub fn join(&self, kong_pid: i32) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
         };
-        // Any user can give a process the same command line.
-        let is_own = |pid: &i32| process::credentials(*pid).is_some_and(|(id, _)| id == user.id);
-        // A parent moves first, so that its later children are born in the right group.
-        let move_family = |pid| {
-            control_groups::join(pid, kong)?;
-            process::descendants(pid)
-                .into_iter()
-                .try_for_each(|child| control_groups::join(child, kong))
-        };
-
         let pids = [self.keeper(), self.executable()]
             .into_iter()
-            .flat_map(|program| self.running(&program));
-        pids.map(Pid::as_raw_pid).filter(is_own).try_for_each(move_family).map_err(|stray| {
-            let message = format!(
-                "the server of {} ends with the login or unit of the control group {}, because kctl cannot move it to Kong's \
-                 ({}); see kctl explain {}",
-                self.plugin, stray.group, stray.why, Code::PLUGIN_SERVER_MAY_END
-            );
-            Failure::new(Code::PLUGIN_SERVER_MAY_END, message)
-        })
+            .flat_map(|program| self.find_processes(&program))
+            .map(Pid::as_raw_pid);
+        // Any user can give a process the same command line.
+        let mut own_pids =
+            pids.filter(|pid| process::credentials(*pid).is_some_and(|(id, _)| id == user.id));
+        let outcome = own_pids.try_for_each(|pid| {
+            // A parent moves first, so that its later children start in the right group.
+            control_groups::join(pid, kong_pid)?;
+            process::descendants(pid)
+                .into_iter()
+                .try_for_each(|child| control_groups::join(child, kong_pid))
+        });
+
+        let Err(error) = outcome else {
+            return Ok(());
+        };
+        let message = format!(
+            "the server of {} ends with the login or unit of the control group {}, because kctl cannot move it to Kong's \
+             ({}); see kctl explain {}",
+            self.plugin,
+            error.group,
+            error.why,
+            Code::PLUGIN_SERVER_MAY_END
+        );
+        Err(Failure::new(Code::PLUGIN_SERVER_MAY_END, message))
     }
 
     /// The processes that were started as `program` to be this server or its keeper.
-    pub(super) fn running(&self, program: &Path) -> Vec<Pid> {
-        let all = all_processes().into_iter().flatten().flatten();
-        all.filter_map(|process| Pid::from_raw(process.pid()))
-            .filter(|pid| self.runs(*pid, program))
+    pub(super) fn find_processes(&self, program: &Path) -> Vec<Pid> {
+        let processes = all_processes().into_iter().flatten().flatten();
+        processes
+            .filter_map(|process| Pid::from_raw(process.pid()))
+            .filter(|pid| self.is_process_of(*pid, program))
             .collect()
     }
 
-    pub(super) fn runs(&self, pid: Pid, program: &Path) -> bool {
-        let words = Process::new(pid.as_raw_pid())
+    /// Whether the process was started as `program` to be this server or its keeper.
+    pub(super) fn is_process_of(&self, pid: Pid, program: &Path) -> bool {
+        let args = Process::new(pid.as_raw_pid())
             .and_then(|process| process.cmdline())
             .unwrap_or_default();
-        match &words[..] {
+        match &args[..] {
             [first, ..] if Path::new(first) != program => false,
             [_, verb] => verb == keeper::KEEP,
             // All servers of a release have the same program.
-            [_, flag, work, ..] => flag == keeper::SERVE && Path::new(work) == self.work(),
+            [_, flag, work, ..] => {
+                flag == keeper::PREFIX_FLAG && Path::new(work) == self.work_dir()
+            }
             _ => false,
         }
     }
 
-    /// Does not wait for a server whose queue of connections is full.
+    /// Connects to the server's socket. Does not wait if its queue of connections is full.
     pub(super) fn connect(&self) -> Result<OwnedFd, Errno> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket =
@@ -288,7 +314,7 @@ impl Server {
         rustix::net::connect(&socket, &SocketAddrUnix::new(self.socket())?).map(|()| socket)
     }
 
-    fn down(&self, what: &str) -> Failure {
+    fn down_failure(&self, what: &str) -> Failure {
         Failure::new(
             Code::PLUGIN_SERVER_DOWN,
             format!("the server of {} {what}", self.plugin),
@@ -296,30 +322,37 @@ impl Server {
     }
 }
 
-/// Tries again while another thread's child still holds a program that was just written.
-pub(super) fn patiently<T>(mut run: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let deadline = Instant::now() + STOP;
+/// Retries starting a program that was just written. A child that another thread has forked may still
+/// have the file open for writing, and the kernel does not execute such a file.
+pub(super) fn retry_while_executable_busy<T>(
+    mut run: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         match run() {
             Err(error)
                 if error.kind() == io::ErrorKind::ExecutableFileBusy
                     && Instant::now() < deadline =>
             {
-                sleep(POLL)
+                sleep(POLL_INTERVAL)
             }
             outcome => return outcome,
         }
     }
 }
 
-/// A repair replaces the file while the server runs the former one, so equal content counts too.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
+/// Whether two paths are the same file or have equal content. A repair replaces the executable while
+/// the server runs the former one, so comparing inodes is not enough.
+pub(super) fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
     let one = File::open(one)?;
     let mut other = File::open(other)?;
-    let a = one.metadata()?;
-    let b = other.metadata()?;
-    if (a.dev(), a.ino()) == (b.dev(), b.ino()) || a.len() != b.len() {
-        return Ok(a.len() == b.len());
+    let metadata = one.metadata()?;
+    let other_metadata = other.metadata()?;
+    if metadata.len() != other_metadata.len() {
+        return Ok(false);
+    }
+    if guarded::is_same_file(&metadata, &other_metadata) {
+        return Ok(true);
     }
 
     let mut one = BufReader::new(one);
@@ -328,8 +361,11 @@ pub(super) fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
         let piece = one.fill_buf()?;
         expected.resize(piece.len(), 0);
         other.read_exact(&mut expected)?;
-        if piece.is_empty() || piece != expected {
-            return Ok(piece.is_empty());
+        if piece.is_empty() {
+            return Ok(true);
+        }
+        if piece != expected {
+            return Ok(false);
         }
         one.consume(expected.len());
     }

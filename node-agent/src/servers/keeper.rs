@@ -1,4 +1,6 @@
-//! `kctl-keeper`: the small process that runs one server, restarts it, and bounds its output.
+//! `kctl-keeper`: the small supervisor that runs the server of one plugin in Go, restarts it, and
+//! rotates its output. It is a copy of kctl's executable in the server's directory, its *home*.
+//! Three of its subcommands start each other:
 //!
 //! ```text
 //! Kong's master ──▶ query ──┐
@@ -25,11 +27,11 @@ use rustix::fs::Mode;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
-use super::control::patiently;
+use super::control::retry_while_executable_busy;
 use super::keeper_copy::OWN_PROGRAM;
 use super::output::Output;
-use super::{RECORD, Server};
-use crate::directory_lock::stays_locked;
+use super::{RECORD_FILE, Server};
+use crate::directory_lock::lock_with_timeout;
 use crate::gateway::installation::cli::DEFAULT_PATH;
 use crate::gateway::process::ProcessTree;
 
@@ -40,12 +42,12 @@ pub(super) const DETACH: &str = "detach";
 pub(super) const KEEP: &str = "keep";
 const STOP: &str = "stop";
 /// The flag with which an executable of go-pdk listens in a directory.
-pub(super) const SERVE: &str = "-kong-prefix";
-const TICK: Duration = Duration::from_millis(50);
+pub(super) const PREFIX_FLAG: &str = "-kong-prefix";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shortest time between two starts.
-const RESTART: Duration = Duration::from_secs(1);
+const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the keeper in the home that has the program.
+/// Runs a subcommand for the server in whose home this executable is.
 pub fn main(args: &[OsString]) -> ExitCode {
     let program = args
         .first()
@@ -65,39 +67,42 @@ pub fn main(args: &[OsString]) -> ExitCode {
         )),
         (None, _) => Err(io::Error::other(format!(
             "cannot read {}; start the agent",
-            home.join(RECORD).display()
+            home.join(RECORD_FILE).display()
         ))),
     };
-    outcome.map_or_else(
-        |error| {
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
             let _closed = writeln!(io::stderr(), "{PROGRAM}: {error}");
             ExitCode::FAILURE
-        },
-        |()| ExitCode::SUCCESS,
-    )
+        }
+    }
 }
 
+/// Starts the server, and prints the description of its plugin for Kong.
 fn query(server: &Server) -> io::Result<()> {
     server
         .start()
         .map_err(|failure| io::Error::other(failure.message))?;
 
-    // A command such as `kong migrations` may have started the server. While no master runs, the caller may become one.
+    // Move the server into Kong's control groups, because a command such as `kong migrations` may
+    // have started it. While no master runs, the caller may become one.
     let tree = server.prefix().and_then(|prefix| ProcessTree::of(&prefix));
-    let kong = tree.map_or_else(|| std::process::id().cast_signed(), |tree| tree.master.pid);
-    let _the_agent_reports_it = server.join(kong);
+    let kong_pid = tree.map_or_else(|| std::process::id().cast_signed(), |tree| tree.master.pid);
+    let _the_agent_reports_it = server.join(kong_pid);
 
     io::stdout().write_all(&fs::read(server.files().join(DUMP))?)
 }
 
-/// Starts `keep` as the server's user, with nothing of the caller. This process has one thread.
+/// Starts `keep` as the server's user, detached from the caller. This process has only one thread,
+/// so the calls that change a thread's user change that of the process.
 fn detach(server: &Server) -> io::Result<()> {
     drop_inheritance()?;
     rustix::process::setsid()?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let user = server
         .user()
-        .ok_or_else(|| io::Error::other(format!("{RECORD} names no user")))?;
+        .ok_or_else(|| io::Error::other(format!("{RECORD_FILE} names no user")))?;
     if user.id != 0 && geteuid().is_root() {
         set_thread_groups(&Vec::from_iter(
             user.groups.iter().copied().map(Gid::from_raw),
@@ -117,128 +122,153 @@ fn detach(server: &Server) -> io::Result<()> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    patiently(|| keep.spawn()).map(drop)
+    retry_while_executable_busy(|| keep.spawn()).map(drop)
 }
 
-/// nginx's master passes on its listening sockets, which would outlive Kong, and blocks the signals that end a process.
+/// Gets rid of what nginx's master passes on: its listening sockets, which would outlive Kong, and a
+/// signal mask that blocks the signals which end a process.
 #[expect(unsafe_code, reason = "the standard library has no calls for this")]
 fn drop_inheritance() -> io::Result<()> {
-    let open = fs::read_dir("/proc/self/fd")?.flatten();
-    let open: Vec<i32> = open
+    let descriptors = fs::read_dir("/proc/self/fd")?.flatten();
+    let descriptors: Vec<i32> = descriptors
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
 
-    // SAFETY: Marking a descriptor closes it only in the next program, and `none` is initialised before its use.
+    // SAFETY: Marking a descriptor closes it only in the next program, and `no_signals` is initialised before its use.
     unsafe {
-        for descriptor in open.into_iter().filter(|descriptor| *descriptor > 2) {
+        for descriptor in descriptors
+            .into_iter()
+            .filter(|descriptor| *descriptor > libc::STDERR_FILENO)
+        {
             libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC);
         }
-        let mut none = std::mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
+        let mut no_signals = std::mem::zeroed();
+        libc::sigemptyset(&raw mut no_signals);
+        libc::sigprocmask(
+            libc::SIG_SETMASK,
+            &raw const no_signals,
+            std::ptr::null_mut(),
+        );
     }
     Ok(())
 }
 
 /// Runs the server until its home is deleted.
 fn keep(server: &Server) -> io::Result<()> {
-    let lock = File::open(server.work())?;
-    if stays_locked(&lock) {
+    let lock = File::open(server.work_dir())?;
+    if !lock_with_timeout(&lock) {
+        // Another keeper runs this server.
         return Ok(());
     }
     let program = server.executable();
+    // The server of a killed keeper may still listen.
     let mut orphan = server
-        .running(&program)
+        .find_processes(&program)
         .into_iter()
         .find(|_| server.connect().is_ok());
 
     loop {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let mut output = Output::open(server);
-        let life = match orphan.take() {
-            Some(pid) => Ok(Life::Adopted(pid)),
-            None => spawn(server, &program, &output).map(Life::Child),
+        let process = match orphan.take() {
+            Some(pid) => Ok(ServerProcess::Adopted(pid)),
+            None => spawn(server, &program, &output).map(ServerProcess::Child),
         };
-        let how = match life {
-            Ok(life) => watch(server, &program, life, &mut output),
+        let exit_reason = match process {
+            Ok(process) => watch(server, &program, process, &mut output),
             Err(error) => Some(format!("cannot run {} ({error})", program.display())),
         };
 
-        let Some(how) = how.filter(|_| has_home(server)) else {
+        let Some(exit_reason) = exit_reason else {
             return Ok(());
         };
-        output.record_exit(&how);
-        sleep(RESTART.saturating_sub(started.elapsed()));
+        if !has_home(server) {
+            return Ok(());
+        }
+        output.record_exit(&exit_reason);
+        sleep(MIN_RESTART_INTERVAL.saturating_sub(started_at.elapsed()));
     }
 }
 
-enum Life {
+enum ServerProcess {
     Child(Child),
     /// The child of a former keeper.
     Adopted(Pid),
 }
 
+impl ServerProcess {
+    /// Describes how the server has ended; `None` while it runs.
+    fn poll_exit(&mut self, server: &Server, program: &Path) -> Option<String> {
+        match self {
+            Self::Adopted(pid) if server.is_process_of(*pid, program) => None,
+            // Only a parent gets the exit status.
+            Self::Adopted(_) => Some("exited".to_owned()),
+            Self::Child(child) => {
+                let status = child.try_wait().ok().flatten()?;
+                Some(match status.signal() {
+                    Some(signal) => format!("was killed by signal {signal}"),
+                    None => format!("exited with code {}", status.code().unwrap_or_default()),
+                })
+            }
+        }
+    }
+}
+
 fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> {
-    // One that does not listen is of no use, and might take the socket later.
-    server.running(program).into_iter().for_each(kill);
+    // A leftover server that does not listen is of no use, and might take the socket later.
+    server.find_processes(program).into_iter().for_each(kill);
     let _absent = fs::remove_file(server.socket());
 
     let mut command = Command::new(program);
     command
-        .arg(SERVE)
-        .arg(server.work())
+        .arg(PREFIX_FLAG)
+        .arg(server.work_dir())
         .env("PATH", DEFAULT_PATH)
         .envs(server.variables());
     command
         .process_group(0)
         .stdout(output.stream())
         .stderr(output.stream());
-    patiently(|| command.spawn())
+    retry_while_executable_busy(|| command.spawn())
 }
 
-/// Waits until the server ends, and returns how. Ends it if its socket or, with `None`, its home is deleted.
-fn watch(server: &Server, program: &Path, mut life: Life, output: &mut Output) -> Option<String> {
+/// Waits until the server ends, and describes how. Kills it if its socket or its home is deleted.
+/// Returns `None` in the latter case.
+fn watch(
+    server: &Server,
+    program: &Path,
+    mut process: ServerProcess,
+    output: &mut Output,
+) -> Option<String> {
     let socket = server.socket();
     let mut has_listened = false;
-    let how = loop {
-        sleep(TICK);
-        output.bound();
+    let exit_reason = loop {
+        sleep(POLL_INTERVAL);
+        output.rotate_if_full();
 
-        let ended = match &mut life {
-            Life::Adopted(pid) => (!server.runs(*pid, program)).then(|| "exited".to_owned()),
-            Life::Child(child) => {
-                child
-                    .try_wait()
-                    .ok()
-                    .flatten()
-                    .map(|status| match status.signal() {
-                        Some(signal) => format!("was killed by signal {signal}"),
-                        None => format!("exited with code {}", status.code().unwrap_or_default()),
-                    })
-            }
-        };
-        let listens = socket.exists();
-        if ended.is_some() || (!listens && !has_home(server)) {
-            break ended;
-        } else if has_listened && !listens {
+        let exit_reason = process.poll_exit(server, program);
+        let has_socket = socket.exists();
+        if exit_reason.is_some() || (!has_socket && !has_home(server)) {
+            break exit_reason;
+        } else if has_listened && !has_socket {
             break Some("lost its socket".to_owned());
         }
-        has_listened |= listens;
+        has_listened |= has_socket;
     };
 
     // This also ends the processes that the server has left.
-    match life {
-        Life::Adopted(pid) => kill(pid),
-        Life::Child(mut child) => {
+    match process {
+        ServerProcess::Adopted(pid) => kill(pid),
+        ServerProcess::Child(mut child) => {
             kill(Pid::from_child(&child));
             let _reaped = child.wait();
         }
     }
-    how
+    exit_reason
 }
 
 fn has_home(server: &Server) -> bool {
-    server.work().is_dir()
+    server.work_dir().is_dir()
 }
 
 fn kill(group: Pid) {

@@ -1,4 +1,4 @@
-//! Keeps what a server prints, in bounded files, and finds in it why the server exited.
+//! Keeps the output of a plugin server in a rotated log, and finds in it why the server exited.
 //!
 //! The server appends to the file itself. With a pipe, it would block or end when its keeper is killed.
 
@@ -13,12 +13,16 @@ use serde::{Deserialize, Serialize};
 
 use super::Server;
 
-const LOG: &str = "output.log";
-const EXITS: &str = "exits.json";
-/// Bytes of the log, and of the one before it.
-const LIMIT: u64 = 1 << 20;
+const LOG_FILE: &str = "output.log";
+const EXITS_FILE: &str = "exits.json";
+/// The log is rotated at this size. One older file of at most this size stays.
+const MAX_LOG_BYTES: u64 = 1 << 20;
 /// Characters of a line that a message quotes.
-const QUOTED: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
+/// The most bytes that are read of the file of exits, which the server's user can write.
+const MAX_EXITS_BYTES: u64 = 16 * MAX_QUOTED_CHARS as u64;
+/// Stack frames of Go's runtime begin with one of these.
+const RUNTIME_FRAMES: [&str; 4] = ["runtime.", "runtime/", "panic(", "internal/"];
 
 /// The exits of a server since it was set up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,41 +30,44 @@ pub struct Exits {
     pub count: u64,
     /// The time of the last one.
     pub at: Timestamp,
-    /// How the server ended then and what it said, as a sentence without its subject.
+    /// The reason for the last one, such as `exited with code 2: panic: …`.
     pub last: String,
 }
 
 impl Server {
     pub fn exits(&self) -> Exits {
-        let read = || -> io::Result<Exits> {
-            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-            let file = File::options()
-                .read(true)
-                .custom_flags(flags)
-                .open(self.work().join(EXITS))?;
-            let mut text = Vec::new();
-            file.take(16 * QUOTED as u64).read_to_end(&mut text)?;
-            Ok(serde_json::from_slice(&text)?)
-        };
-        let exits = read().unwrap_or_default();
+        let exits = self.read_exits().unwrap_or_default();
         Exits {
             last: exits.last.replace(char::is_control, " "),
             ..exits
         }
     }
 
+    fn read_exits(&self) -> io::Result<Exits> {
+        // The server's user may have replaced the file with a link or a pipe.
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(self.work_dir().join(EXITS_FILE))?;
+        let mut text = Vec::new();
+        file.take(MAX_EXITS_BYTES).read_to_end(&mut text)?;
+        Ok(serde_json::from_slice(&text)?)
+    }
+
     pub fn log(&self) -> PathBuf {
-        self.work().join(LOG)
+        self.work_dir().join(LOG_FILE)
     }
 }
 
-/// The log during one life of a server. A full disk does not keep the server from running.
+/// The log during one run of a server. All errors are ignored, so that a full disk does not keep the
+/// server from running.
 #[derive(Debug)]
 pub(super) struct Output<'a> {
     server: &'a Server,
     file: Option<File>,
-    /// Where this life's output begins.
-    from: u64,
+    /// The offset at which this run's output begins.
+    run_start: u64,
 }
 
 impl<'a> Output<'a> {
@@ -74,9 +81,9 @@ impl<'a> Output<'a> {
         let mut output = Self {
             server,
             file,
-            from: 0,
+            run_start: 0,
         };
-        output.from = output.size();
+        output.run_start = output.size();
         output
     }
 
@@ -94,105 +101,122 @@ impl<'a> Output<'a> {
             .map_or(0, |metadata| metadata.len())
     }
 
-    /// The end of the log, from `from` on at most.
+    /// Reads the log from the offset `from` on, but no more than its last [`MAX_LOG_BYTES`] bytes.
     fn tail(&self, from: u64) -> Vec<u8> {
         let size = self.size();
-        let from = from.clamp(size.saturating_sub(LIMIT), size);
+        let from = from.clamp(size.saturating_sub(MAX_LOG_BYTES), size);
         let mut bytes = vec![0; (size - from) as usize];
-        let _cut = self
-            .file
-            .as_ref()
-            .map(|file| file.read_exact_at(&mut bytes, from));
+        if let Some(file) = &self.file {
+            let _ = file.read_exact_at(&mut bytes, from);
+        }
         bytes
     }
 
-    fn older(&self) -> PathBuf {
+    fn rotated_log(&self) -> PathBuf {
         self.server.log().with_extension("log.1")
     }
 
     /// Moves the end of a log that is too long to the older file.
-    pub fn bound(&mut self) {
-        if self.size() > LIMIT {
+    pub fn rotate_if_full(&mut self) {
+        if self.size() > MAX_LOG_BYTES {
             let tail = self.tail(0);
-            let _emptied = self.file.as_ref().map(|file| file.set_len(0));
-            let _full = fs::write(self.older(), tail);
-            self.from = 0;
+            if let Some(file) = &self.file {
+                let _ = file.set_len(0);
+            }
+            let _ = fs::write(self.rotated_log(), tail);
+            self.run_start = 0;
         }
     }
 
+    /// Counts an exit, and stores `how` the server ended together with its last output.
     pub fn record_exit(&self, how: &str) {
-        // The log may have been emptied between a panic and the exit.
-        let older = if self.from == 0 {
-            fs::read(self.older()).unwrap_or_default()
+        // The log may have been rotated between a panic and the exit.
+        let mut output = if self.run_start == 0 {
+            fs::read(self.rotated_log()).unwrap_or_default()
         } else {
             Vec::new()
         };
-        let words = last_words(&String::from_utf8_lossy(
-            &[older, self.tail(self.from)].concat(),
-        ));
-        let last = words.map_or_else(|| how.to_owned(), |words| format!("{how}: {words}"));
+        output.extend(self.tail(self.run_start));
+        let last = match find_exit_cause(&String::from_utf8_lossy(&output)) {
+            Some(cause) => format!("{how}: {cause}"),
+            None => how.to_owned(),
+        };
         let exits = Exits {
             count: self.server.exits().count + 1,
             at: Timestamp::now(),
             last,
         };
 
-        let _full = self
-            .file
-            .as_ref()
-            .map(|mut file| writeln!(file, "{} kctl-keeper: the server {how}", exits.at));
-        let _full = replace(
-            &self.server.work().join(EXITS),
+        if let Some(mut file) = self.file.as_ref() {
+            let _ = writeln!(file, "{} kctl-keeper: the server {how}", exits.at);
+        }
+        let _ = replace(
+            &self.server.work_dir().join(EXITS_FILE),
             &serde_json::to_vec(&exits).unwrap_or_default(),
         );
     }
 }
 
-/// Without a sync, which would delay the restart.
+/// Replaces a file without a sync, which would delay the restart.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let part = path.with_extension("part");
     fs::write(&part, bytes).and_then(|()| fs::rename(part, path))
 }
 
-/// Go's panic with the place in the plugin that raised it, or else the last line that tells something.
-fn last_words(output: &str) -> Option<String> {
-    // A line of the plugin may quote a client, so the keeper's own is known by its beginning.
-    let is_keepers = |line: &&str| {
-        line.split_once("Z ").is_some_and(|(time, rest)| {
-            !time.contains(' ') && rest.starts_with("kctl-keeper: the server ")
-        })
-    };
-    let all: Vec<&str> = output.lines().collect();
-    let lines = all.rsplit(is_keepers).next().unwrap_or_default();
-    let quoted = |line: &str| line.trim().chars().take(QUOTED).collect::<String>();
+/// Finds why the last run ended: Go's panic with its place in the plugin, or else the last line that
+/// is no routine message.
+fn find_exit_cause(output: &str) -> Option<String> {
+    let all_lines: Vec<&str> = output.lines().collect();
+    let last_run = all_lines
+        .rsplit(|line| is_exit_marker(line))
+        .next()
+        .unwrap_or_default();
 
-    let Some(at) = lines
+    let panic_index = last_run
         .iter()
-        .rposition(|line| line.starts_with("panic: ") || line.starts_with("fatal error: "))
-    else {
-        // go-pdk logs its start, and the end of every connection.
-        let tells = |line: &&&str| {
-            !(line.trim().is_empty()
-                || line.ends_with(" EOF")
-                || line.contains("Listening on socket"))
-        };
-        return lines.iter().rfind(tells).map(|line| quoted(line));
+        .rposition(|line| line.starts_with("panic: ") || line.starts_with("fatal error: "));
+    let Some(panic_index) = panic_index else {
+        return last_run
+            .iter()
+            .rfind(|line| !is_routine(line))
+            .map(|line| shorten(line));
     };
 
-    // A frame is a function, and below it a tab, its file and line, and an offset.
-    let place = lines[at..].windows(2).find_map(|frame| {
-        let is_own = !["runtime.", "runtime/", "panic(", "internal/"]
+    let mut cause = shorten(last_run[panic_index]);
+    if let Some(place) = find_plugin_frame(&last_run[panic_index..]) {
+        cause += &format!(" (at {})", shorten(place));
+    }
+    Some(cause)
+}
+
+/// Whether the keeper wrote this line at the end of a run. A line of the plugin may quote a client,
+/// so the whole beginning has to match.
+fn is_exit_marker(line: &str) -> bool {
+    line.split_once("Z ").is_some_and(|(time, rest)| {
+        !time.contains(' ') && rest.starts_with("kctl-keeper: the server ")
+    })
+}
+
+/// go-pdk logs its start, and the end of every connection.
+fn is_routine(line: &str) -> bool {
+    line.trim().is_empty() || line.ends_with(" EOF") || line.contains("Listening on socket")
+}
+
+/// Finds `FILE.go:LINE` of the first frame of a stack trace that is not in Go's runtime.
+fn find_plugin_frame<'a>(trace: &[&'a str]) -> Option<&'a str> {
+    // A frame has two lines: the function, and `<tab>PATH:LINE +0xOFFSET`.
+    trace.windows(2).find_map(|frame| {
+        let is_in_runtime = RUNTIME_FRAMES
             .iter()
-            .any(|name| frame[0].starts_with(name));
-        let place = frame[1]
-            .strip_prefix('\t')?
-            .split(" +0x")
-            .next()?
-            .rsplit('/')
-            .next()?;
-        (is_own && place.contains(".go:")).then(|| format!(" (at {})", quoted(place)))
-    });
-    Some(quoted(lines[at]) + &place.unwrap_or_default())
+            .any(|prefix| frame[0].starts_with(prefix));
+        let path = frame[1].strip_prefix('\t')?.split(" +0x").next()?;
+        let place = path.rsplit('/').next()?;
+        (!is_in_runtime && place.contains(".go:")).then_some(place)
+    })
+}
+
+fn shorten(line: &str) -> String {
+    line.trim().chars().take(MAX_QUOTED_CHARS).collect()
 }
 
 #[cfg(test)]
@@ -205,7 +229,7 @@ mod tests {
             panic({0x7a, 0xc0})\n\t/usr/lib/go/src/runtime/panic.go:890 +0x262\n\
             main.Config.Access({{0xc0, 0x6}}, 0xc0)\n\t/src/auth/main.go:41 +0x2b4\n";
         assert_eq!(
-            last_words(output).unwrap(),
+            find_exit_cause(output).unwrap(),
             "panic: runtime error: index out of range (at main.go:41)"
         );
     }
@@ -213,19 +237,19 @@ mod tests {
     #[test]
     fn a_panic_that_quotes_the_keeper_is_kept() {
         let panic = "panic: no user 2026-01-02T03:04:05Z kctl-keeper: the server exited";
-        assert_eq!(last_words(panic).unwrap(), panic);
+        assert_eq!(find_exit_cause(panic).unwrap(), panic);
     }
 
     #[test]
-    fn other_exits_are_explained_by_the_last_line_of_their_own_life() {
+    fn other_exits_are_explained_by_the_last_line_of_their_own_run() {
         let earlier =
             "panic: old\n2026-01-02T03:04:05Z kctl-keeper: the server exited with code 2\n";
         assert_eq!(
-            last_words(&format!("{earlier}REALM is not set\n03:04:05 EOF\n\n")).unwrap(),
+            find_exit_cause(&format!("{earlier}REALM is not set\n03:04:05 EOF\n\n")).unwrap(),
             "REALM is not set"
         );
         assert_eq!(
-            last_words(&format!("{earlier}03:04:05 Listening on socket: /s\n")),
+            find_exit_cause(&format!("{earlier}03:04:05 Listening on socket: /s\n")),
             None
         );
     }

@@ -21,7 +21,7 @@ use crate::leader;
 use crate::leader::{CurrentMember, TIMEOUTS};
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at once.
-const STALL: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct Downloads {
@@ -42,22 +42,22 @@ impl ArtifactSource for Downloads {
         let request = DownloadRequest {
             digest: digest.to_string(),
         };
-        let mut chunks = unless_stalled(&url, member.download(request))
+        let mut chunks = with_stall_timeout(&url, member.download(request))
             .await?
             .into_inner();
-        let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
-        while let Some(chunk) = unless_stalled(&url, chunks.message()).await? {
-            arrived.push(&chunk.data).await?;
+        let mut spool = Spool::new(temporary, MAX_ARTIFACT);
+        while let Some(chunk) = with_stall_timeout(&url, chunks.message()).await? {
+            spool.push(&chunk.data).await?;
         }
-        arrived.finish().await
+        spool.finish().await
     }
 }
 
-async fn unless_stalled<T>(
+async fn with_stall_timeout<T>(
     url: &str,
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Fault> {
-    let answer = tokio::time::timeout(STALL, answer).await;
+    let answer = tokio::time::timeout(STALL_TIMEOUT, answer).await;
     let answer = answer
         .map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
     answer.map_err(leader::fault)

@@ -6,43 +6,47 @@
 
 #[derive(Debug)]
 pub(super) struct MemberSearch {
-    /// Counts through all known members.
-    turn: usize,
+    /// The round-robin position among all known members.
+    position: usize,
+    /// An address to try before the round-robin goes on.
     next: Option<Next>,
     /// The address that answered last. Whenever another address fails, the agent tries this address again.
-    entry: Option<String>,
+    last_reachable: Option<String>,
     /// The leader that the present attempt goes to.
     leader: Option<String>,
     /// The last leader that did not answer.
-    pub unreachable: Option<String>,
+    pub unreachable_leader: Option<String>,
 }
 
 #[derive(Debug)]
 enum Next {
     Leader(String),
-    Entry(String),
+    LastReachable(String),
 }
 
 impl MemberSearch {
-    pub(super) fn new(turn: usize, configured: String) -> Self {
+    pub(super) fn new(position: usize, configured: String) -> Self {
         Self {
-            turn,
+            position,
             next: None,
-            entry: Some(configured),
+            last_reachable: Some(configured),
             leader: None,
-            unreachable: None,
+            unreachable_leader: None,
         }
     }
 
-    /// The address to try. `at`: the known member for a turn.
-    pub(super) fn next(&mut self, at: impl FnOnce(usize) -> String) -> String {
+    /// Chooses the address to try. `member_at` returns the known member at a round-robin position.
+    pub(super) fn next_url(&mut self, member_at: impl FnOnce(usize) -> String) -> String {
         self.leader = None;
         match self.next.take() {
-            Some(Next::Leader(url)) => self.leader.insert(url).clone(),
-            Some(Next::Entry(url)) => url,
+            Some(Next::Leader(url)) => {
+                self.leader = Some(url.clone());
+                url
+            }
+            Some(Next::LastReachable(url)) => url,
             None => {
-                self.turn += 1;
-                at(self.turn)
+                self.position += 1;
+                member_at(self.position)
             }
         }
     }
@@ -52,20 +56,27 @@ impl MemberSearch {
         matches!(self.next, Some(Next::Leader(_)))
     }
 
-    /// `leader` is empty if the member knows none.
-    pub(super) fn redirected(&mut self, url: &str, leader: String) {
-        self.entry = Some(url.to_owned());
-        self.next = (!leader.is_empty() && leader != url).then_some(Next::Leader(leader));
+    /// The member at `url` has named `leader`, which is empty if it knows none.
+    pub(super) fn record_redirect(&mut self, url: &str, leader: String) {
+        self.last_reachable = Some(url.to_owned());
+        let names_other_member = !leader.is_empty() && leader != url;
+        self.next = names_other_member.then_some(Next::Leader(leader));
     }
 
-    pub(super) fn served(&mut self, url: &str) {
-        (self.entry, self.unreachable) = (Some(url.to_owned()), None);
+    /// The member at `url` has served a session.
+    pub(super) fn record_success(&mut self, url: &str) {
+        self.last_reachable = Some(url.to_owned());
+        self.unreachable_leader = None;
     }
 
-    pub(super) fn failed(&mut self, url: &str) {
-        self.unreachable = self.leader.take().or(self.unreachable.take());
-        self.entry.take_if(|entry| entry == url);
-        self.next = self.entry.clone().map(Next::Entry);
+    pub(super) fn record_failure(&mut self, url: &str) {
+        if let Some(leader) = self.leader.take() {
+            self.unreachable_leader = Some(leader);
+        }
+        if self.last_reachable.as_deref() == Some(url) {
+            self.last_reachable = None;
+        }
+        self.next = self.last_reachable.clone().map(Next::LastReachable);
     }
 }
 
@@ -75,25 +86,28 @@ mod tests {
 
     #[test]
     fn an_agent_that_reaches_one_address_gets_a_session_in_four_attempts() {
-        for turn in 0..4 {
-            let mut search = MemberSearch::new(turn, "balancer".into());
+        for position in 0..4 {
+            let mut search = MemberSearch::new(position, "balancer".into());
             let mut attempt = || {
-                let url = search.next(|turn| ["m1", "m2", "leader", "balancer"][turn % 4].into());
+                let url = search
+                    .next_url(|position| ["m1", "m2", "leader", "balancer"][position % 4].into());
                 match url.as_str() {
-                    "balancer" if search.unreachable.as_deref() == Some("leader") => return true,
-                    "balancer" => search.redirected(&url, "leader".into()),
-                    _ => search.failed(&url),
+                    "balancer" if search.unreachable_leader.as_deref() == Some("leader") => {
+                        return true;
+                    }
+                    "balancer" => search.record_redirect(&url, "leader".into()),
+                    _ => search.record_failure(&url),
                 }
                 false
             };
-            assert!((0..4).any(|_| attempt()), "{turn}");
+            assert!((0..4).any(|_| attempt()), "{position}");
         }
     }
 
     #[test]
     fn a_follower_without_a_leader_does_not_keep_the_agent() {
         let mut search = MemberSearch::new(0, "cut-off".into());
-        search.redirected("cut-off", String::new());
-        assert_eq!(search.next(|_| "other".into()), "other");
+        search.record_redirect("cut-off", String::new());
+        assert_eq!(search.next_url(|_| "other".into()), "other");
     }
 }

@@ -1,4 +1,8 @@
-//! Tells a node with traffic from an idle one, by the rhythm of its last requests.
+//! Tells a node with traffic from an idle one. Watching a new release is useful only on the former.
+//!
+//! Requests are grouped into *bursts*. Traffic is *regular* if the last three bursts came close enough
+//! together for a watch to see one. Such a node stays busy until its next burst is overdue. Any other
+//! node is busy only right after a request.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::VecDeque;
@@ -8,8 +12,8 @@ use kctl_shared::traffic::WATCH_MS;
 
 /// Requests closer together than this count as one burst.
 const BURST_MS: u64 = 900;
-/// Bursts that make a rhythm. Fewer are a person who tries something.
-const BURSTS: usize = 3;
+/// How many bursts make traffic regular. Fewer may be a person who tries something.
+const REGULAR_BURSTS: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -22,14 +26,15 @@ impl Activity {
     /// Requests have arrived since the last sample.
     pub fn record(&mut self, now: Timestamp) {
         self.last_request = now;
-        if self
+        // `now < latest` means that the clock was set back.
+        let begins_burst = self
             .bursts
             .back()
-            .is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS)
-        {
+            .is_none_or(|latest| now < *latest || now.since(*latest) >= BURST_MS);
+        if begins_burst {
             self.bursts.push_back(now);
         }
-        if self.bursts.len() > BURSTS {
+        if self.bursts.len() > REGULAR_BURSTS {
             self.bursts.pop_front();
         }
     }
@@ -39,10 +44,10 @@ impl Activity {
         let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else {
             return false;
         };
-        let pauses = latest.since(*first);
-        let has_rhythm = self.bursts.len() == BURSTS && pauses <= 2 * WATCH_MS;
-        if has_rhythm {
-            now.since(*latest) <= pauses.min(WATCH_MS)
+        let two_pauses_ms = latest.since(*first);
+        let is_regular = self.bursts.len() == REGULAR_BURSTS && two_pauses_ms <= 2 * WATCH_MS;
+        if is_regular {
+            now.since(*latest) <= two_pauses_ms.min(WATCH_MS)
         } else {
             now.since(self.last_request) <= BURST_MS
         }
@@ -64,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_node_is_busy_until_its_next_request_is_overdue() {
-        for (seconds, now, busy) in [
+        for (request_seconds, now, is_busy) in [
             (&[][..], 5, false),
             (&[5], 5, true),
             (&[5], 6, false),
@@ -75,13 +80,13 @@ mod tests {
             (&[0, 60, 120], 122, false),
         ] {
             let mut activity = Activity::default();
-            seconds
-                .iter()
-                .for_each(|second| activity.record(Timestamp(second * 1000)));
+            for second in request_seconds {
+                activity.record(Timestamp(second * 1000));
+            }
             assert_eq!(
                 activity.is_busy(Timestamp(now * 1000)),
-                busy,
-                "{seconds:?} {now}"
+                is_busy,
+                "{request_seconds:?} {now}"
             );
         }
     }

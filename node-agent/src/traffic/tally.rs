@@ -1,4 +1,9 @@
-//! Counts errors by plugin, release and line, in bounded memory.
+//! Counts Lua errors by plugin, release and source line, in bounded memory.
+//!
+//! Errors of one line that follow each other closely form a *series*. An entry has the first and the
+//! latest time of its present series (`ongoing`), and the end of the one before (`earlier`). Its
+//! *pattern* is the part of the message that all its errors share, by which the same error can be
+//! recognized in another release.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::digest::Digest;
@@ -7,12 +12,13 @@ use kctl_shared::traffic::LuaError;
 
 use crate::gateway::{ServerExit, UncaughtError};
 
-/// Lines that are kept for one plugin, over all its releases, and for the node.
-const KEPT: (usize, usize) = (16, 64);
+/// The most entries for one plugin, over all its releases.
+const MAX_ENTRIES_PER_PLUGIN: usize = 16;
+const MAX_ENTRIES: usize = 64;
 /// An error after so many milliseconds without one begins a new series.
-const PAUSE_MS: u64 = 5_000;
+const SERIES_GAP_MS: u64 = 5_000;
 /// A series has ended after so many milliseconds without an error.
-const ENDED_MS: u64 = 60_000;
+const SERIES_TIMEOUT_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
@@ -21,10 +27,10 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// `now` is `None` for an error that says nothing about the present.
+    /// Counts an error. Without `now` it joins no series, because it says nothing about the present.
     pub fn record(
         &mut self,
-        seen: &UncaughtError,
+        occurrence: &UncaughtError,
         release: Option<Digest>,
         now: Option<Timestamp>,
     ) {
@@ -34,7 +40,7 @@ impl Tally {
             line,
             words,
             ..
-        } = seen.clone();
+        } = occurrence.clone();
         self.add(
             LuaError {
                 plugin,
@@ -48,6 +54,7 @@ impl Tally {
         );
     }
 
+    /// Counts the exit of a plugin server like an error.
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
         let plugin = exit.plugin.to_string();
         let release = Some(exit.release);
@@ -64,55 +71,63 @@ impl Tally {
         );
     }
 
-    fn add(&mut self, seen: LuaError, now: Option<Timestamp>) {
+    fn add(&mut self, occurrence: LuaError, now: Option<Timestamp>) {
         let ongoing = now.map(|now| (now, now));
-        let plugin = seen.plugin.clone();
+        let plugin = occurrence.plugin.clone();
         let mut error = LuaError {
-            pattern: pattern(&seen.words),
+            pattern: pattern(&occurrence.words),
             count: 1,
             ongoing,
-            ..seen
+            ..occurrence
         };
 
-        if let Some(at) = self
+        if let Some(index) = self
             .errors
             .iter()
-            .position(|known| key(known) == key(&error))
+            .position(|existing| key(existing) == key(&error))
         {
-            let known = self.errors.remove(at);
-            error.pattern = shared_pattern(&known, &error);
-            error.count += known.count;
-            (error.ongoing, error.earlier) = match (known.ongoing, now) {
-                (Some((first, latest)), Some(now)) if now.since(latest) < PAUSE_MS => {
-                    (Some((first, now)), known.earlier)
+            let existing = self.errors.remove(index);
+            error.pattern = shared_pattern(&existing, &error);
+            error.count += existing.count;
+            error.earlier = existing.earlier;
+            match (existing.ongoing, now) {
+                // The series goes on.
+                (Some((first, latest)), Some(now)) if now.since(latest) < SERIES_GAP_MS => {
+                    error.ongoing = Some((first, now));
                 }
-                (Some((_, latest)), Some(_)) => (ongoing, Some(latest)),
-                (series, _) => (ongoing.or(series), known.earlier),
-            };
+                // This error begins a new series.
+                (Some((_, latest)), Some(_)) => error.earlier = Some(latest),
+                (series, _) => error.ongoing = ongoing.or(series),
+            }
         }
         self.errors.push(error);
+        self.evict_oldest(&plugin);
+    }
 
-        let its: Vec<_> = (0..self.errors.len())
-            .filter(|at| self.errors[*at].plugin == plugin)
+    /// Keeps the limits after an entry of `plugin` was added. A noisy plugin loses its own entries.
+    fn evict_oldest(&mut self, plugin: &str) {
+        let indices: Vec<_> = (0..self.errors.len())
+            .filter(|index| self.errors[*index].plugin == plugin)
             .collect();
-        if its.len() > KEPT.0 {
-            self.errors.remove(its[0]);
-        } else if self.errors.len() > KEPT.1 {
+        if indices.len() > MAX_ENTRIES_PER_PLUGIN {
+            self.errors.remove(indices[0]);
+        } else if self.errors.len() > MAX_ENTRIES {
             self.errors.remove(0);
         }
     }
 
+    /// Ends the series that have had no error for a while.
     pub fn expire(&mut self, now: Timestamp) {
         for error in &mut self.errors {
-            let ended = error
-                .ongoing
-                .take_if(|(_, latest)| now.since(*latest) >= ENDED_MS);
-            // An error of unknown age may be as recent as its discovery.
-            let unknown = error.ongoing.is_none().then_some(now);
-            error.earlier = ended
-                .map(|(_, latest)| latest)
-                .or(error.earlier)
-                .or(unknown);
+            match error.ongoing {
+                Some((_, latest)) if now.since(latest) >= SERIES_TIMEOUT_MS => {
+                    error.ongoing = None;
+                    error.earlier = Some(latest);
+                }
+                Some(_) => {}
+                // An error of unknown age may be as recent as its discovery.
+                None => error.earlier = error.earlier.or(Some(now)),
+            }
         }
     }
 
@@ -128,7 +143,8 @@ impl Tally {
     }
 }
 
-fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32, bool) {
+/// Errors with the same key share an entry.
+fn key(error: &LuaError) -> impl Ord {
     (
         &error.plugin,
         error.release,
@@ -138,14 +154,16 @@ fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32, bool) {
     )
 }
 
-fn shared_pattern(known: &LuaError, new: &LuaError) -> String {
-    if new.is_scrubbed_from(known) {
-        return known.pattern.clone();
+/// The common beginning of two patterns. If one message is the other with its secrets scrubbed out,
+/// the complete one counts.
+fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
+    if new.is_scrubbed_from(existing) {
+        return existing.pattern.clone();
     }
-    if known.is_scrubbed_from(new) {
+    if existing.is_scrubbed_from(new) {
         return new.pattern.clone();
     }
-    known
+    existing
         .pattern
         .chars()
         .zip(new.pattern.chars())
@@ -154,8 +172,8 @@ fn shared_pattern(known: &LuaError, new: &LuaError) -> String {
         .collect()
 }
 
-/// The words with `#` for each that has a digit: addresses, ids and paths of generations differ every time. Names in
-/// Lua's quotes stay.
+/// Replaces each word that has a digit with `#`, because addresses, ids and the paths of link
+/// directories differ every time. Names in Lua's quotes stay.
 fn pattern(words: &str) -> String {
     let varies =
         |word: &str| word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with('\'');
@@ -170,7 +188,7 @@ fn pattern(words: &str) -> String {
 mod tests {
     use super::*;
 
-    fn seen(plugin: &str, line: u32, words: &str) -> UncaughtError {
+    fn uncaught_error(plugin: &str, line: u32, words: &str) -> UncaughtError {
         UncaughtError {
             pid: 1,
             plugin: plugin.into(),
@@ -180,16 +198,17 @@ mod tests {
         }
     }
 
-    fn counted(line: u32, all: &[&str]) -> LuaError {
+    fn tally_messages(line: u32, messages: &[&str]) -> LuaError {
         let mut tally = Tally::default();
-        all.iter()
-            .for_each(|words| tally.record(&seen("moody", line, words), None, None));
+        messages
+            .iter()
+            .for_each(|words| tally.record(&uncaught_error("moody", line, words), None, None));
         tally.list().remove(0)
     }
 
     #[test]
     fn an_error_is_the_same_on_another_line_and_with_other_values() {
-        for (former, new, same) in [
+        for (former, new, is_same) in [
             (&["index field 'a1'"][..], "index field 'a1'", true),
             (&["index field 'a1'"], "index field 'a2'", false),
             (&["table: 0x7f01"], "table: 0x7f99", true),
@@ -201,8 +220,8 @@ mod tests {
             (&["ann", "bob"], "index field 'a'", false),
         ] {
             assert_eq!(
-                counted(9, &[new]).repeats(&counted(2, former)),
-                same,
+                tally_messages(9, &[new]).repeats(&tally_messages(2, former)),
+                is_same,
                 "{former:?} {new}"
             );
         }
@@ -211,16 +230,20 @@ mod tests {
     #[test]
     fn a_noisy_plugin_displaces_only_its_own_errors() {
         let mut tally = Tally::default();
-        tally.record(&seen("calm", 1, "boom"), None, Some(Timestamp(0)));
-        (0..1000)
-            .for_each(|line| tally.record(&seen("noisy", line, "boom"), None, Some(Timestamp(1))));
-        tally.expire(Timestamp(ENDED_MS));
+        tally.record(&uncaught_error("calm", 1, "boom"), None, Some(Timestamp(0)));
+        (0..1000).for_each(|line| {
+            tally.record(
+                &uncaught_error("noisy", line, "boom"),
+                None,
+                Some(Timestamp(1)),
+            )
+        });
+        tally.expire(Timestamp(SERIES_TIMEOUT_MS));
 
         let list = tally.list();
-        assert_eq!((list.len(), &*list[0].plugin), (KEPT.0 + 1, "calm"));
-        assert_eq!(
-            (list[0].ongoing.is_some(), list[1].ongoing.is_some()),
-            (false, true)
-        );
+        assert_eq!(list.len(), MAX_ENTRIES_PER_PLUGIN + 1);
+        assert_eq!(list[0].plugin, "calm");
+        assert!(list[0].ongoing.is_none());
+        assert!(list[1].ongoing.is_some());
     }
 }

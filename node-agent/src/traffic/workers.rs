@@ -1,4 +1,9 @@
-//! Knows which releases each of Kong's workers runs, so that an error or a crash counts for the right one.
+//! Tracks which releases each of Kong's workers runs, so that an error or a crash counts for the
+//! right one.
+//!
+//! A worker keeps the releases that it was forked with. Each sample lists the pids of the workers,
+//! and a new pid means either a reload or the replacement of a crashed worker. At a reload, the
+//! workers so far become *replaced*: they keep their releases while they finish their requests.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,84 +17,111 @@ use crate::gateway::TrafficSample;
 /// Workers that appear within so many milliseconds after a crash or a reload belong to it.
 const SAME_CAUSE_MS: u64 = 3_000;
 
-/// By the name of the plugin.
+/// The digest of each plugin's release, by the plugin's name.
 pub type Releases = Arc<BTreeMap<String, Digest>>;
 
 #[derive(Debug, Default)]
 pub struct Workers {
     /// What the serving workers run, as far as that is known.
-    pub running: Releases,
+    pub current_releases: Releases,
     /// What the workers of the reload in progress will run.
-    pub coming: Option<Releases>,
+    pub next_releases: Option<Releases>,
     serving: BTreeSet<i32>,
-    /// With what they run, and when they were last seen.
-    replaced: BTreeMap<i32, (Releases, Timestamp)>,
+    replaced: BTreeMap<i32, ReplacedWorker>,
     crashed_at: Option<Timestamp>,
     reloaded_at: Option<Timestamp>,
 }
 
-impl Workers {
-    /// Returns whether the workers of a reload have taken over.
-    pub fn observe(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
-        let crashed = sample.crashes.iter().map(|crash| crash.pid);
-        let mut present: BTreeSet<_> = sample
-            .serving
-            .iter()
-            .copied()
-            .chain(crashed.clone())
-            .collect();
-        let is_new = |pid: &i32| {
-            !(self.serving.contains(pid)
-                || sample.predecessors.contains(pid)
-                || self.was_replaced(*pid))
-        };
-        let is_recent = |at: Option<Timestamp>| at.is_some_and(|at| now.since(at) < SAME_CAUSE_MS);
-        let is_explained =
-            !sample.crashes.is_empty() || is_recent(self.crashed_at.max(self.reloaded_at));
-        let is_reload = present.iter().any(is_new)
-            && (self.coming.is_some() || !(is_explained || sample.past.is_some()));
+#[derive(Debug)]
+struct ReplacedWorker {
+    releases: Releases,
+    last_seen: Timestamp,
+}
 
+fn is_recent(event: Option<Timestamp>, now: Timestamp) -> bool {
+    event.is_some_and(|at| now.since(at) < SAME_CAUSE_MS)
+}
+
+impl Workers {
+    /// Takes the workers of a sample. Returns whether those of a reload have taken over.
+    pub fn observe(&mut self, sample: &TrafficSample, now: Timestamp) -> bool {
+        // A worker that has crashed since the last sample has served until then.
+        let mut pids: BTreeSet<_> = sample.serving.iter().copied().collect();
+        pids.extend(sample.crashes.iter().map(|crash| crash.pid));
+
+        let has_new_worker = pids.iter().any(|pid| self.is_new(*pid, sample));
+        let is_reload = has_new_worker && self.are_new_workers_from_reload(sample, now);
         if is_reload {
-            let predecessors = sample
-                .predecessors
-                .iter()
-                .filter(|pid| self.coming.is_some() && !self.was_replaced(**pid));
-            let mut former: BTreeSet<_> =
-                self.serving.iter().chain(predecessors).copied().collect();
-            // While workers crash, one of them may come and go between two samples.
-            former.extend(crashed.filter(|_| is_recent(self.crashed_at)));
-            self.replaced.extend(
-                former
-                    .into_iter()
-                    .map(|pid| (pid, (self.running.clone(), now))),
-            );
-            self.running = self.coming.take().unwrap_or_else(|| self.running.clone());
-            self.reloaded_at = Some(now);
+            self.record_reload(sample, now);
         }
         if !sample.crashes.is_empty() {
             self.crashed_at = Some(now);
         }
-        present.retain(|pid| !self.was_replaced(*pid));
-        self.serving = present;
+        pids.retain(|pid| !self.was_replaced(*pid));
+        self.serving = pids;
 
         // The system reuses pids, so a worker is forgotten once its last lines are read.
-        self.replaced.retain(|pid, (_, seen)| {
+        self.replaced.retain(|pid, worker| {
             if sample.draining.contains(pid) || sample.serving.contains(pid) {
-                *seen = now;
+                worker.last_seen = now;
             }
-            now.since(*seen) < SAME_CAUSE_MS
+            now.since(worker.last_seen) < SAME_CAUSE_MS
         });
         is_reload
     }
 
-    pub fn serves(&self, pid: i32) -> bool {
+    fn is_new(&self, pid: i32, sample: &TrafficSample) -> bool {
+        !self.is_serving(pid) && !sample.predecessors.contains(&pid) && !self.was_replaced(pid)
+    }
+
+    /// New workers mean a reload if the agent has announced one, or if nothing else explains them.
+    fn are_new_workers_from_reload(&self, sample: &TrafficSample, now: Timestamp) -> bool {
+        let is_first_sample = sample.past.is_some();
+        let has_other_cause = is_first_sample
+            || !sample.crashes.is_empty()
+            || is_recent(self.crashed_at.max(self.reloaded_at), now);
+        self.next_releases.is_some() || !has_other_cause
+    }
+
+    /// Marks the workers so far as replaced, and switches to the announced releases.
+    fn record_reload(&mut self, sample: &TrafficSample, now: Timestamp) {
+        let mut former_pids = self.serving.clone();
+        if self.next_releases.is_some() {
+            former_pids.extend(
+                sample
+                    .predecessors
+                    .iter()
+                    .filter(|pid| !self.was_replaced(**pid)),
+            );
+        }
+        // While workers crash, one of them may come and go between two samples.
+        if is_recent(self.crashed_at, now) {
+            former_pids.extend(sample.crashes.iter().map(|crash| crash.pid));
+        }
+        for pid in former_pids {
+            let worker = ReplacedWorker {
+                releases: self.current_releases.clone(),
+                last_seen: now,
+            };
+            self.replaced.insert(pid, worker);
+        }
+
+        if let Some(releases) = self.next_releases.take() {
+            self.current_releases = releases;
+        }
+        self.reloaded_at = Some(now);
+    }
+
+    pub fn is_serving(&self, pid: i32) -> bool {
         self.serving.contains(&pid)
     }
 
     /// `None` for a process that was never seen as a worker.
     pub fn releases_of(&self, pid: i32) -> Option<&Releases> {
-        let former = || self.replaced.get(&pid).map(|(releases, _)| releases);
-        self.serves(pid).then_some(&self.running).or_else(former)
+        if self.is_serving(pid) {
+            return Some(&self.current_releases);
+        }
+        self.replaced.get(&pid).map(|worker| &worker.releases)
     }
 
     fn was_replaced(&self, pid: i32) -> bool {
@@ -116,13 +148,14 @@ mod tests {
 
     #[test]
     fn a_crash_during_a_reload_counts_for_the_new_workers_unless_the_former_ones_were_crashing() {
-        for (earlier_crash, counts) in [(None, true), (Some(1), false)] {
+        for (earlier_crash, counts_for_new_workers) in [(None, true), (Some(1), false)] {
             let mut workers = Workers::default();
             workers.observe(&sample(2, earlier_crash), Timestamp(1_000));
 
-            workers.coming = Some(Releases::default());
+            workers.next_releases = Some(Releases::default());
             assert!(workers.observe(&sample(4, Some(3)), Timestamp(1_500)));
-            assert_eq!((workers.serves(3), workers.serves(4)), (counts, true));
+            assert_eq!(workers.is_serving(3), counts_for_new_workers);
+            assert!(workers.is_serving(4));
         }
     }
 }

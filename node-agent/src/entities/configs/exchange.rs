@@ -1,4 +1,8 @@
-//! Fetches plugin configurations from the leader and returns answers to its questions.
+//! The calls to the leader for the work on plugin configurations.
+//!
+//! Configurations are not part of the spec, so the agent fetches them separately, as JSON in
+//! chunks. The same goes for a *question*: the leader's request to compare configurations with
+//! Kong's without writing them.
 
 use async_trait::async_trait;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
@@ -15,9 +19,11 @@ use tonic::Streaming;
 use crate::leader;
 use crate::leader::LeaderClient;
 
+/// The port to the leader. Tests have their own implementation.
 #[async_trait]
 pub trait Exchange: Send + Sync {
-    /// The configurations that the task is about.
+    /// Fetches the configurations that the task is about.
+    // RENAME: fetch_set
     async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure>;
 
     /// Asks the leader whether this node still has the task.
@@ -26,13 +32,16 @@ pub trait Exchange: Send + Sync {
     /// `STALE_GRANT`.
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure>;
 
+    /// Fetches the question that the session has announced under this id.
+    // RENAME: fetch_question
     async fn question(&self, id: u64) -> Result<Question, Failure>;
 
+    // RENAME: send_answer
     async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure>;
 }
 
 impl LeaderClient {
-    fn work_on(&self, task: &ConfigTask) -> ConfigWork {
+    fn config_request(&self, task: &ConfigTask) -> ConfigWork {
         ConfigWork {
             node: self.node.to_string(),
             grant: Some(task.grant.into()),
@@ -40,13 +49,16 @@ impl LeaderClient {
         }
     }
 
-    async fn open_configs(&self, work: ConfigWork) -> Result<Streaming<EntityChunk>, Fault> {
-        let stream = self.client().await?.fetch_configs(work).await;
+    async fn open_config_stream(
+        &self,
+        request: ConfigWork,
+    ) -> Result<Streaming<EntityChunk>, Fault> {
+        let stream = self.client().await?.fetch_configs(request).await;
         Ok(stream.map_err(leader::fault)?.into_inner())
     }
 
-    async fn fetch_configs<T: DeserializeOwned>(&self, work: ConfigWork) -> Result<T, Fault> {
-        let mut stream = self.open_configs(work).await?;
+    async fn fetch_configs<T: DeserializeOwned>(&self, request: ConfigWork) -> Result<T, Fault> {
+        let mut stream = self.open_config_stream(request).await?;
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
             bytes.extend_from_slice(&chunk.data);
@@ -59,40 +71,37 @@ impl LeaderClient {
 #[async_trait]
 impl Exchange for LeaderClient {
     async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
-        Ok(self.fetch_configs(self.work_on(task)).await?)
+        Ok(self.fetch_configs(self.config_request(task)).await?)
     }
 
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure> {
-        Ok(self
-            .open_configs(ConfigWork {
-                confirm: true,
-                ..self.work_on(task)
-            })
-            .await
-            .map(drop)?)
+        let request = ConfigWork {
+            confirm: true,
+            ..self.config_request(task)
+        };
+        // The leader confirms by accepting the call.
+        self.open_config_stream(request).await?;
+        Ok(())
     }
 
     async fn question(&self, id: u64) -> Result<Question, Failure> {
-        let work = ConfigWork {
+        let request = ConfigWork {
             node: self.node.to_string(),
             grant: None,
             question: id,
             confirm: false,
         };
-        Ok(self.fetch_configs(work).await?)
+        Ok(self.fetch_configs(request).await?)
     }
 
     async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure> {
-        let (failure, bytes) = match answer {
-            Ok(answer) => {
-                let bytes = serde_json::to_vec(&answer);
-                (
-                    None,
-                    bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?,
-                )
-            }
-            Err(why) => (Some((&why).into()), Vec::new()),
+        let failure = answer.as_ref().err().map(Into::into);
+        let bytes = match answer {
+            Ok(answer) => serde_json::to_vec(&answer)
+                .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?,
+            Err(_) => Vec::new(),
         };
+
         let header = ConfigAnswerHeader {
             node: self.node.to_string(),
             question,
@@ -106,11 +115,11 @@ impl Exchange for LeaderClient {
         let messages = parts
             .into_iter()
             .map(|part| ConfigAnswerMessage { part: Some(part) });
-        let sent = self
-            .client()
-            .await?
+        let mut client = self.client().await?;
+        client
             .answer_configs(tokio_stream::iter(messages))
-            .await;
-        Ok(sent.map(drop).map_err(leader::fault)?)
+            .await
+            .map_err(leader::fault)?;
+        Ok(())
     }
 }

@@ -1,11 +1,14 @@
-//! Answers the control plane's questions about plugin configurations. Needs no lease and changes nothing.
+//! Answers the leader's *questions*: requests to compare plugin configurations with Kong's, such as
+//! the preview of a change. This needs no lease and changes nothing.
+//!
+//! A question is *blind* if its caller may not see secrets. Its answer must not reveal whether a
+//! guessed value equals a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::Answer;
 use kctl_kong_config::problem::EntryProblem;
@@ -13,24 +16,25 @@ use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::exchange::Exchange;
 use crate::gateway::Configurations;
 
 /// Time limit for a comparison. The control plane waits a little longer.
-const LIMIT: Duration = Duration::from_secs(55);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(55);
 /// Requests to Kong's validator at the same time.
-const VALIDATED_AT_ONCE: usize = 8;
+const CONCURRENT_VALIDATIONS: usize = 8;
 
-/// Clones share the limits.
+/// Answers questions. Clones share the limit of one question at a time.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct Questions {
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     /// Each question reads all plugin entities, so only one is answered at a time.
-    turn: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Questions {
@@ -38,25 +42,26 @@ impl Questions {
         Self {
             gateway,
             exchange,
-            turn: Arc::new(Semaphore::new(1)),
+            permits: Arc::new(Semaphore::new(1)),
         }
     }
 
+    /// Fetches the question `id`, and sends its answer or a failure to the leader.
     pub async fn answer(&self, id: u64) {
-        let late = Failure::new(
+        let timeout_failure = Failure::new(
             Code::ADMIN_API_UNREACHABLE,
-            format!("Kong did not answer within {LIMIT:?}"),
+            format!("Kong did not answer within {ANSWER_TIMEOUT:?}"),
         );
-        let answer = tokio::time::timeout(LIMIT, self.find(id))
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.compute_answer(id))
             .await
-            .unwrap_or(Err(late));
+            .unwrap_or(Err(timeout_failure));
         if let Err(failure) = self.exchange.answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
     }
 
-    async fn find(&self, id: u64) -> Result<Answer, Failure> {
-        let _turn = self.turn.acquire().await;
+    async fn compute_answer(&self, id: u64) -> Result<Answer, Failure> {
+        let _permit = self.permits.acquire().await;
         let question = self.exchange.question(id).await?;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
@@ -68,17 +73,17 @@ impl Questions {
             return Err(Failure::new(Code::ROLE_TOO_LOW, message));
         }
 
-        // Kong's verdict on a body can depend on the secrets that replace its masks.
-        let is_masked = |entry: &Entry| contains_mask(&entry.config.to_value());
+        // Kong's verdict on a body can depend on the secrets that replace its masks. So a blind
+        // question skips Kong's checks for such entries.
         let unchecked: Vec<bool> = question
             .request
             .entries
             .iter()
-            .map(|e| question.blind && is_masked(e))
+            .map(|entry| question.blind && contains_mask(&entry.config.to_value()))
             .collect();
         let edits_file = question.in_files && question.list.is_none() && !unchecked.contains(&true);
         let mut answer = question.answer(&kong);
-        // On nodes without a database, the digest also covers what differs between nodes.
+        // Without a database, the digest also covers what differs between nodes, so send none.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
 
         // Run Kong's own checks only if the comparison found no problem.
@@ -93,63 +98,60 @@ impl Questions {
         }
         if answer.comparison.problems.is_empty() {
             answer.comparison.problems = self
-                .verdicts(&answer.comparison, &kong.schemas, &unchecked)
+                .validate_changes(&answer.comparison, &kong.schemas, &unchecked)
                 .await?;
         }
         Ok(answer)
     }
 
-    /// What Kong's own validator says about the changes, except those of the `unchecked` entries.
-    async fn verdicts(
+    /// Runs Kong's own validator on the changes. Skips entry `i` if `unchecked[i]` is true.
+    async fn validate_changes(
         &self,
         comparison: &Comparison,
         schemas: &BTreeMap<String, Schema>,
         unchecked: &[bool],
     ) -> Result<Vec<EntryProblem>, Failure> {
-        let mut bodies = Vec::new();
-        let is_checked = |entry: usize| unchecked.get(entry) != Some(&true);
-        for change in comparison
-            .changes
-            .iter()
-            .filter(|change| change.entry.is_none_or(is_checked))
-        {
-            bodies.extend(
-                change
-                    .body
-                    .clone()
-                    .map(|body| (change.entry.unwrap_or_default(), body)),
-            );
-        }
-
-        let verdicts = bodies.into_iter().map(|(entry, body)| {
-            let body = body.to_value();
-            let gateway = self.gateway.clone();
-            // Kong's messages quote values.
-            let secrets = Secrets::new(body["name"].as_str().and_then(|name| schemas.get(name)));
-            async move {
-                let problem = |(field, text): (String, String)| {
-                    let message = secrets.scrub(&body, &text);
-                    EntryProblem {
-                        code: Code::CONFIG_REJECTED,
-                        entry,
-                        other: None,
-                        field,
-                        message,
-                    }
-                };
-                gateway
-                    .validate(&body)
-                    .await
-                    .map(|found| found.into_iter().map(problem).collect::<Vec<_>>())
+        let mut validations = Vec::new();
+        for change in &comparison.changes {
+            let is_unchecked = change
+                .entry
+                .is_some_and(|entry| unchecked.get(entry) == Some(&true));
+            if !is_unchecked && let Some(body) = &change.body {
+                let entry = change.entry.unwrap_or_default();
+                validations.push(async move {
+                    self.validate_body(entry, &body.to_value(), schemas).await
+                });
             }
-        });
-        let verdicts: Vec<_> = stream::iter(verdicts)
-            .buffered(VALIDATED_AT_ONCE)
+        }
+        let outcomes: Vec<_> = stream::iter(validations)
+            .buffered(CONCURRENT_VALIDATIONS)
             .collect()
             .await;
-        Ok(verdicts
-            .into_iter()
-            .collect::<Result<Vec<_>, _>>()?
-            .concat())
+
+        let mut problems = Vec::new();
+        for outcome in outcomes {
+            problems.extend(outcome?);
+        }
+        Ok(problems)
+    }
+
+    /// Returns Kong's objections to the body of the entry with this index.
+    async fn validate_body(
+        &self,
+        entry: usize,
+        body: &Value,
+        schemas: &BTreeMap<String, Schema>,
+    ) -> Result<Vec<EntryProblem>, Failure> {
+        let secrets = Secrets::new(body["name"].as_str().and_then(|name| schemas.get(name)));
+        let errors = self.gateway.validate(body).await?;
+        let problems = errors.into_iter().map(|(field, message)| EntryProblem {
+            code: Code::CONFIG_REJECTED,
+            entry,
+            other: None,
+            field,
+            // Kong's messages quote values, which may be secrets.
+            message: secrets.scrub(body, &message),
+        });
+        Ok(problems.collect())
     }
 }

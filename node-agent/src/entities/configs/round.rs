@@ -1,4 +1,11 @@
-//! One round: compares the stored configurations with Kong's, and writes the differences.
+//! One round of the work on plugin configurations. The parent module defines revision and drift.
+//!
+//! 1. Stop early if Kong's entities have not changed since they last matched the task.
+//! 2. Fetch the *set*: the configurations that the task wants.
+//! 3. Compare it with Kong's entities. A difference is *due* if this agent may overwrite it.
+//! 4. Let the leader confirm the task. Then write the due changes through the Admin API or, if Kong
+//!    has no database, into its declarative file.
+//! 5. Report what differs, what was healed, and what Kong has *refused* to accept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,27 +28,30 @@ use tokio::time::Instant;
 
 use super::FinishedTask;
 use super::exchange::Exchange;
-use crate::entities::lease::{Lease, holds};
+use crate::entities::lease::{Lease, ensure_lease_lasts};
 use crate::gateway::Configurations;
 
-/// Differences that a report describes.
-const DESCRIBED: usize = 20;
+/// The most differences that a report describes.
+const MAX_DESCRIPTIONS: usize = 20;
 /// Writes at the same time, where they cannot conflict. decK does as many.
-const WRITTEN_AT_ONCE: usize = 10;
-/// Pause before a rejected configuration is written again, because the cause can be gone: the plugin was not loaded.
-const TRY_REFUSED_EVERY: Duration = Duration::from_secs(60);
+const CONCURRENT_WRITES: usize = 10;
+/// Pause before a rejected configuration is written again. The cause may be gone by then, for
+/// example a plugin that was not loaded.
+const REFUSAL_RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// After this time, a complete comparison is made even if no entity changed: a plugin can get another schema.
-const COMPLETE_EVERY: Duration = Duration::from_secs(600);
+const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Runs rounds, and keeps what one round needs from the last.
 pub(super) struct ConfigWorker {
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     lease: Lease,
-    fetched: Option<(ConfigTask, ConfigSet)>,
+    /// The set, with the task that it was fetched for.
+    cached_set: Option<(ConfigTask, ConfigSet)>,
     /// Kong's entities when they were last found to be as the task wants them.
-    settled: Option<LastInSync>,
+    last_in_sync: Option<LastInSync>,
     /// The task for which this agent found that Kong has the revision. What differs from then on was changed by others.
-    done: Option<FinishedTask>,
+    finished_task: Option<FinishedTask>,
     /// When Kong last rejected a configuration.
     refused_at: Option<Instant>,
 }
@@ -56,7 +66,7 @@ struct RoundDiff {
     due: Vec<Change>,
     /// Configurations that Kong does not accept, by id.
     refused: BTreeMap<String, Failure>,
-    /// For a Kong without a database.
+    /// The edit of the declarative file, for a Kong without a database.
     edit: Option<Edit>,
     /// The secret fields of each plugin.
     secrets: BTreeMap<String, Secrets>,
@@ -78,159 +88,173 @@ impl ConfigWorker {
             gateway,
             exchange,
             lease,
-            fetched: None,
-            settled: None,
-            done: None,
+            cached_set: None,
+            last_in_sync: None,
+            finished_task: None,
             refused_at: None,
         }
     }
 
-    pub fn forget(&mut self) {
-        (self.fetched, self.settled) = <_>::default();
+    pub fn clear_caches(&mut self) {
+        self.cached_set = None;
+        self.last_in_sync = None;
     }
 
     /// Compares once and writes the differences, if the task says so. Returns whether it wrote anything.
-    pub async fn round(
+    pub async fn run_round(
         &mut self,
         task: &ConfigTask,
         spec: &NodeSpec,
         report: &mut ConfigReport,
     ) -> Result<bool, Failure> {
-        holds(&self.lease)?;
+        ensure_lease_lasts(&self.lease)?;
 
         // Read before the comparison, so that a change during the comparison is found in the next round.
         let digest = self.gateway.configuration_digest().await?;
-        let settled = self
-            .settled
-            .as_ref()
-            .filter(|s| s.task == *task && s.digest == digest);
-        if settled.is_some_and(|s| s.since.elapsed() < COMPLETE_EVERY) {
-            report.late = self.late(task, spec).await?;
+        if self.is_still_in_sync(task, digest) {
+            report.late = self.find_late_planes(task, spec).await?;
             return Ok(false);
         }
 
-        // Fetch the set once for each task.
-        // After the revision is in Kong, a difference is drift, not part of the revision.
-        if self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
-            self.fetched = Some((task.clone(), self.exchange.set(task).await?));
+        if self
+            .cached_set
+            .as_ref()
+            .is_none_or(|(fetched_task, _)| fetched_task != task)
+        {
+            self.cached_set = Some((task.clone(), self.exchange.set(task).await?));
         }
-        let asked = task;
-        let task = &super::remaining(task, self.done.as_ref());
-        if let Some((_, set)) = self.fetched.as_mut().filter(|_| !task.write) {
-            set.settle(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
+        let remaining = super::remaining(task, self.finished_task.as_ref());
+        // Once the revision is in Kong, a difference is drift and no longer part of the revision.
+        if !remaining.write
+            && let Some((_, set)) = &mut self.cached_set
+        {
+            set.settle(|id| remaining.refused.contains_key(id) || report.refused.contains_key(id));
         }
-        let Some((_, set)) = &self.fetched else {
+        let Some((_, set)) = &self.cached_set else {
             return Ok(false);
         };
 
-        // Compare. Entries that Kong rejected a short time ago are not tried again yet.
-        let tried = self
+        // Entries that Kong rejected a short time ago are not tried again yet.
+        let is_backing_off = self
             .refused_at
-            .is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
-        let before = if tried {
+            .is_some_and(|at| at.elapsed() < REFUSAL_RETRY_PAUSE);
+        let recent_refusals = if is_backing_off {
             report.refused.clone()
         } else {
             BTreeMap::new()
         };
-        let RoundDiff {
-            changes,
-            conflicts,
-            due,
-            mut refused,
-            edit,
-            secrets,
-        } = self.compare(task, set, spec, &before).await?;
-        let open = order(&due);
-        let wrote = !open.is_empty() && !task.held;
-        report.pending = u32::try_from(open.len()).unwrap_or(u32::MAX);
-        let edit = edit.filter(|_| (task.write || task.heal) && !task.held);
+        let mut diff = self
+            .compare(&remaining, set, spec, &recent_refusals)
+            .await?;
+
+        let writes = order(&diff.due);
+        report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
+        let has_written = self.write_changes(&remaining, &writes, &mut diff).await?;
+        let has_new_refusal = diff
+            .refused
+            .keys()
+            .any(|id| !report.refused.contains_key(id));
+        if has_new_refusal || !is_backing_off {
+            self.refused_at = Some(Instant::now());
+        }
+
+        if has_written {
+            report_healed_drift(report, &diff, &remaining, set);
+        }
+        report_differences(report, diff, &remaining, set, spec);
+        report.late = self.find_late_planes(task, spec).await?;
+
+        // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
+        if !has_written {
+            self.record_round_without_writes(task, digest, report);
+        }
+        Ok(has_written)
+    }
+
+    /// Whether the last comparison found nothing to do, and still counts.
+    fn is_still_in_sync(&self, task: &ConfigTask, digest: u64) -> bool {
+        self.last_in_sync.as_ref().is_some_and(|last| {
+            last.task == *task
+                && last.digest == digest
+                && last.since.elapsed() < FULL_COMPARISON_INTERVAL
+        })
+    }
+
+    fn record_round_without_writes(
+        &mut self,
+        task: &ConfigTask,
+        digest: u64,
+        report: &ConfigReport,
+    ) {
+        if report.pending == 0 {
+            self.finished_task = Some(FinishedTask {
+                task: task.clone(),
+                refused: report.refused.clone(),
+            });
+        }
+        if report.refused.is_empty() {
+            self.last_in_sync = Some(LastInSync {
+                task: task.clone(),
+                digest,
+                since: Instant::now(),
+            });
+            self.cached_set = None;
+        }
+    }
+
+    /// Makes the writes unless the task is held, and adds those that Kong rejects to `diff.refused`.
+    /// Returns whether it tried to change an entity.
+    async fn write_changes(
+        &self,
+        task: &ConfigTask,
+        writes: &[Write],
+        diff: &mut RoundDiff,
+    ) -> Result<bool, Failure> {
+        let changes_entities = !writes.is_empty() && !task.held;
+        let may_edit_file = (task.write || task.heal) && !task.held;
+        let edit = if may_edit_file {
+            diff.edit.take()
+        } else {
+            None
+        };
 
         // Note the lease before the leader confirms the task, so that a gap from then on stops the writes to entities.
-        let tenure = WriteWindow::new(&self.lease);
-        if super::asks_first(wrote || edit.is_some()) {
+        let window = WriteWindow::new(&self.lease);
+        if super::asks_first(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
 
-        // Write. Record what the data planes run before entities change, to tell later which ones are behind.
         if let Some(edit) = edit {
-            for (id, why) in self.gateway.declare(&edit, wrote).await? {
+            for (id, why) in self.gateway.declare(&edit, changes_entities).await? {
                 let entry = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id));
                 let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
                 let subject = entry
                     .map(|entry| entry.scope.subject(&entry.name))
                     .unwrap_or_default();
-                refused.insert(
-                    id,
-                    rejected(&secrets, &subject, &body.unwrap_or_default(), &why),
-                );
+                let failure =
+                    scrub_rejection(&diff.secrets, &subject, &body.unwrap_or_default(), &why);
+                diff.refused.insert(id, failure);
             }
-        } else if wrote {
+        } else if changes_entities {
+            // Record what the data planes run before entities change, to tell later which ones are behind.
             self.gateway.remember_planes().await?;
-            for batch in batches(&open, &due) {
-                refused.extend(self.write(batch, &due, &tenure, &secrets).await?);
+            for batch in split_into_batches(writes, &diff.due) {
+                let refused = self
+                    .write_batch(batch, &diff.due, &window, &diff.secrets)
+                    .await?;
+                diff.refused.extend(refused);
             }
         }
-        if refused.keys().any(|id| !report.refused.contains_key(id)) || !tried {
-            self.refused_at = Some(Instant::now());
-        }
-
-        // Report. A write counts as healing only if Kong accepted it and the revision did not ask for it.
-        let is_healed = |c: &&Change| {
-            !(refused.contains_key(&c.id) || task.write && set.changed.contains(&c.id))
-        };
-        let what: Vec<String> = due
-            .iter()
-            .filter(|_| wrote)
-            .filter(is_healed)
-            .take(DESCRIBED)
-            .map(|c| describe(c, DIFFERED))
-            .collect();
-        if !what.is_empty() {
-            report.healed = Some(HealReport {
-                at: Timestamp::now(),
-                what,
-            });
-        }
-        let differing = changes.iter().filter(|c| !refused.contains_key(&c.id));
-        report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
-        report.first = conflicts
-            .into_iter()
-            .chain(differing.map(|c| describe(c, DIFFERS)))
-            .take(DESCRIBED)
-            .collect();
-        let awaited = set
-            .entries
-            .iter()
-            .filter(|entry| spec.finishing.contains_key(&entry.name));
-        let awaited = awaited.filter_map(|entry| Some((entry.id.clone()?, entry.name.clone())));
-        report.lacking = awaited
-            .filter(|(id, _)| refused.contains_key(id) && !task.refused.contains_key(id))
-            .collect();
-        report.refused = refused;
-        report.except.clone_from(&task.except);
-        report.scans += 1;
-        report.late = self.late(asked, spec).await?;
-
-        // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
-        if !wrote && report.pending == 0 {
-            self.done = Some(FinishedTask {
-                task: asked.clone(),
-                refused: report.refused.clone(),
-            });
-        }
-        if !wrote && report.refused.is_empty() {
-            self.settled = Some(LastInSync {
-                task: asked.clone(),
-                digest,
-                since: Instant::now(),
-            });
-            self.fetched = None;
-        }
-        Ok(wrote)
+        Ok(changes_entities)
     }
 
-    /// Only a revision that is not applied yet, and an operation at its end, wait for data planes.
-    async fn late(&self, task: &ConfigTask, spec: &NodeSpec) -> Result<Vec<LatePlane>, Failure> {
+    /// Finds the data planes that have not loaded the last write. Only a revision that is not applied
+    /// yet, and an operation at its end, wait for them.
+    async fn find_late_planes(
+        &self,
+        task: &ConfigTask,
+        spec: &NodeSpec,
+    ) -> Result<Vec<LatePlane>, Failure> {
         if task.write || !spec.finishing.is_empty() {
             self.gateway.late_planes().await
         } else {
@@ -238,45 +262,49 @@ impl ConfigWorker {
         }
     }
 
-    /// `before`: what Kong rejected a short time ago.
+    /// Compares the set with Kong's entities, except for the plugins in `task.except`.
     async fn compare(
         &self,
         task: &ConfigTask,
         set: &ConfigSet,
         spec: &NodeSpec,
-        before: &BTreeMap<String, Failure>,
+        recent_refusals: &BTreeMap<String, Failure>,
     ) -> Result<RoundDiff, Failure> {
         let needs = set
             .entries
             .iter()
-            .filter(|e| !task.except.contains(&e.name))
+            .filter(|entry| !task.except.contains(&entry.name))
             .collect();
         let mut kong = self.gateway.configuration(&needs).await?;
         kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
+        // Fit the entries to the schemas of the running releases, and compare those that Kong can have.
         let set = set.located(&kong);
-        let mut fitted = set.entries.clone();
-        for entry in &mut fitted {
+        let mut fitted_entries = set.entries.clone();
+        for entry in &mut fitted_entries {
             entry.fit(&kong.schemas);
         }
-        let wanted = fitted
+        let wanted = fitted_entries
             .iter()
             .enumerate()
-            .filter(|(_, e)| !task.except.contains(&e.name))
+            .filter(|(_, entry)| !task.except.contains(&entry.name))
             .collect();
         let (mut comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
-        // An adoption writes the tag. After that, it does not count.
+        // Adopting an entity writes kctl's tag. After that, a missing tag is no difference.
         comparison
             .changes
             .retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
 
-        let regained = self.find_regained(spec, &comparison.changes);
-        let is_due = |id: &str| super::is_due(task, &set.changed, id) || regained.contains(id);
+        let ids_with_new_fields = self.find_ids_with_new_fields(spec, &comparison.changes);
+        let is_due =
+            |id: &str| super::is_due(task, &set.changed, id) || ids_with_new_fields.contains(id);
+
+        // Sort the entries that Kong cannot have into refusals and conflicts.
         let mut refused = BTreeMap::new();
         let mut conflicts = Vec::new();
-        for (number, EntryProblem { code, message, .. }) in unusable {
-            let entry = &set.entries[number];
+        for (index, EntryProblem { code, message, .. }) in unusable {
+            let entry = &set.entries[index];
             let message = format!("{}: {message}", entry.scope.subject(&entry.name));
             match entry.id.clone() {
                 Some(id) if is_due(&id) || task.refused.contains_key(&id) => {
@@ -287,12 +315,15 @@ impl ConfigWorker {
                 _ => conflicts.push(message),
             }
         }
+
+        // An earlier refusal still counts while the entity differs.
         for Change { id, .. } in &comparison.changes {
-            if let Some(why) = before
-                .get(id)
-                .filter(|_| is_due(id))
-                .or(task.refused.get(id))
-            {
+            let recent_refusal = if is_due(id) {
+                recent_refusals.get(id)
+            } else {
+                None
+            };
+            if let Some(why) = recent_refusal.or(task.refused.get(id)) {
                 refused.insert(id.clone(), why.clone());
             }
         }
@@ -300,7 +331,7 @@ impl ConfigWorker {
         let changes = comparison.changes;
         let due: Vec<Change> = changes
             .iter()
-            .filter(|c| is_due(&c.id) && !refused.contains_key(&c.id))
+            .filter(|change| is_due(&change.id) && !refused.contains_key(&change.id))
             .cloned()
             .collect();
         let usable: BTreeSet<&str> = comparison.ids.values().map(String::as_str).collect();
@@ -324,7 +355,7 @@ impl ConfigWorker {
 
     /// The ids of the entities that differ only in fields which their plugin has just gained. That is no drift: kctl has kept
     /// these values while the former release ran.
-    fn find_regained(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
+    fn find_ids_with_new_fields(&self, spec: &NodeSpec, changes: &[Change]) -> BTreeSet<String> {
         let mut ids = BTreeSet::new();
         for (plugin, release) in &spec.finishing {
             let Some(former) = self.gateway.schema_of(release) else {
@@ -344,44 +375,107 @@ impl ConfigWorker {
     }
 
     /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.
-    async fn write(
+    async fn write_batch(
         &self,
         batch: &[Write],
         due: &[Change],
-        tenure: &WriteWindow<'_>,
+        window: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let requests = batch.iter().map(|write| async move {
             let subject = subject(&due[write.change]);
-            tenure.goes_on()?;
+            window.ensure_open()?;
             let Some(body) = &write.body else {
                 self.gateway.delete_entity(&write.id).await?;
                 tracing::info!(id = %write.id, "plugin configuration deleted");
                 return Ok(None);
             };
             let body = body.to_value();
-            match self.gateway.put_entity(&entity(&body)).await {
+            match self.gateway.put_entity(&to_entity(&body)).await {
                 Ok(()) => tracing::info!(id = %write.id, "plugin configuration written"),
                 Err(why) if why.code == Code::ENTITY_REFUSED => {
-                    let why = rejected(secrets, &subject, &body, &why);
+                    let why = scrub_rejection(secrets, &subject, &body, &why);
                     tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
                     return Ok(Some((write.id.clone(), why)));
                 }
-                Err(passing) => return Err(passing),
+                Err(transient) => return Err(transient),
             }
             Ok(None)
         });
         let answers: Vec<_> = stream::iter(Vec::from_iter(requests))
-            .buffer_unordered(WRITTEN_AT_ONCE)
+            .buffer_unordered(CONCURRENT_WRITES)
             .collect()
             .await;
-        Ok(answers
-            .into_iter()
-            .collect::<Result<Vec<_>, _>>()?
-            .into_iter()
-            .flatten()
-            .collect())
+
+        let mut refused = BTreeMap::new();
+        for answer in answers {
+            if let Some((id, why)) = answer? {
+                refused.insert(id, why);
+            }
+        }
+        Ok(refused)
     }
+}
+
+/// Reports the writes that healed drift: Kong accepted them, and the revision did not ask for them.
+fn report_healed_drift(
+    report: &mut ConfigReport,
+    diff: &RoundDiff,
+    task: &ConfigTask,
+    set: &ConfigSet,
+) {
+    let healed = diff.due.iter().filter(|change| {
+        let is_part_of_revision = task.write && set.changed.contains(&change.id);
+        !is_part_of_revision && !diff.refused.contains_key(&change.id)
+    });
+    let what: Vec<String> = healed
+        .take(MAX_DESCRIPTIONS)
+        .map(|change| describe(change, Tense::Past))
+        .collect();
+    if !what.is_empty() {
+        report.healed = Some(HealReport {
+            at: Timestamp::now(),
+            what,
+        });
+    }
+}
+
+/// Reports how Kong differed at the start of the round, and what it has refused.
+fn report_differences(
+    report: &mut ConfigReport,
+    diff: RoundDiff,
+    task: &ConfigTask,
+    set: &ConfigSet,
+    spec: &NodeSpec,
+) {
+    let RoundDiff {
+        changes,
+        conflicts,
+        refused,
+        ..
+    } = diff;
+    report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
+    let differences = changes
+        .iter()
+        .filter(|change| !refused.contains_key(&change.id))
+        .map(|change| describe(change, Tense::Present));
+    report.first = conflicts
+        .into_iter()
+        .chain(differences)
+        .take(MAX_DESCRIPTIONS)
+        .collect();
+
+    // Newly refused configurations of the plugins whose operation is about to end.
+    report.lacking = set
+        .entries
+        .iter()
+        .filter(|entry| spec.finishing.contains_key(&entry.name))
+        .filter_map(|entry| Some((entry.id.clone()?, entry.name.clone())))
+        .filter(|(id, _)| refused.contains_key(id) && !task.refused.contains_key(id))
+        .collect();
+    report.refused = refused;
+    report.except.clone_from(&task.except);
+    report.scans += 1;
 }
 
 /// The time in which a node may write, which begins when the leader confirms its task. It ends with the first gap in the
@@ -400,7 +494,8 @@ impl<'a> WriteWindow<'a> {
         }
     }
 
-    fn goes_on(&self) -> Result<(), Failure> {
+    /// Fails after a gap in the lease. Otherwise extends the window to the lease's present end.
+    fn ensure_open(&self) -> Result<(), Failure> {
         let mut until = self.until.lock();
         if until.is_none_or(|until| until <= Instant::now()) {
             return Err(Failure::new(
@@ -408,7 +503,7 @@ impl<'a> WriteWindow<'a> {
                 "the connection to the control plane was lost for too long",
             ));
         }
-        holds(self.lease)?;
+        ensure_lease_lasts(self.lease)?;
         *until = *self.lease.borrow();
         Ok(())
     }
@@ -416,17 +511,17 @@ impl<'a> WriteWindow<'a> {
 
 /// Splits ordered writes into batches whose writes do not depend on each other: an entity with an instance name is written
 /// alone, and deletions are apart from the creations that take their place.
-fn batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
+fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
     let is_named = |write: &Write| {
         let change = &changes[write.change];
         change.instance_name.is_some() || change.old_instance_name.is_some()
     };
-    let together =
+    let can_share_batch =
         |a: &Write, b: &Write| a.body.is_some() == b.body.is_some() && !is_named(a) && !is_named(b);
-    writes.chunk_by(together).collect()
+    writes.chunk_by(can_share_batch).collect()
 }
 
-fn entity(body: &Value) -> Entity {
+fn to_entity(body: &Value) -> Entity {
     let id = body["id"].as_str().unwrap_or_default().to_owned();
     Entity {
         id,
@@ -436,7 +531,7 @@ fn entity(body: &Value) -> Entity {
 }
 
 /// Kong's message without the secrets that it quotes from the configuration.
-fn rejected(
+fn scrub_rejection(
     secrets: &BTreeMap<String, Secrets>,
     subject: &str,
     body: &Value,
@@ -455,12 +550,20 @@ fn subject(change: &Change) -> String {
     change.names.subject(&change.plugin)
 }
 
-/// How Kong differs now, and how it differed before the configuration was restored.
-const DIFFERS: [&str; 3] = ["is missing in Kong", "is left over in Kong", "differs in"];
-const DIFFERED: [&str; 3] = ["was missing", "was left over", "differed in"];
+#[derive(Clone, Copy)]
+enum Tense {
+    /// Kong differs now.
+    Present,
+    /// Kong differed before the configuration was restored.
+    Past,
+}
 
-/// A sentence without any value: values can be secret.
-fn describe(change: &Change, [missing, left_over, differs]: [&str; 3]) -> String {
+/// Describes a difference without any value, because values can be secret.
+fn describe(change: &Change, tense: Tense) -> String {
+    let [missing, left_over, differs] = match tense {
+        Tense::Present => ["is missing in Kong", "is left over in Kong", "differs in"],
+        Tense::Past => ["was missing", "was left over", "differed in"],
+    };
     let subject = subject(change);
     match change.action {
         Action::Create => format!("{subject} {missing}"),

@@ -1,5 +1,9 @@
-//! Links findings to their causes. A cause comes before its consequences, and a warning that causes an error becomes an
-//! error.
+//! Links the doctor's findings to their causes, so that the user reads the root cause first.
+//!
+//! 1. Sort the findings by *layer*: the order in which Kong itself would hit the problems.
+//! 2. Link each finding to the first earlier one that explains it. A warning that causes an error
+//!    becomes an error.
+//! 3. Drop the repairs that the repair of their cause makes needless, or that cannot succeed yet.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -11,32 +15,15 @@ use super::{Finding, Repair, Severity};
 /// Codes in the order in which Kong itself would hit the problems: executable, configuration file, environment, disk,
 /// database, plugins in use, plugin files, loading them, processes, their answers.
 const LAYERS: &[&[Code]] = &[
-    &[
-        Code::KONG_NOT_FOUND,
-        Code::KONG_NOT_RUNNABLE,
-        Code::KONG_HANGS,
-        Code::KONG_VERSION_UNKNOWN,
-        Code::KONG_VERSION_UNSUPPORTED,
-    ],
+    EXECUTABLE,
     &[
         Code::DISK_FULL,
         Code::PREFIX_NOT_WRITABLE,
         Code::PREFIX_UNREADABLE,
     ],
-    &[
-        Code::CONF_MISSING,
-        Code::CONF_NOT_A_FILE,
-        Code::CONF_UNREADABLE,
-        Code::CONF_EMPTY,
-        Code::CONF_TOO_LARGE,
-        Code::CONF_UNPARSABLE,
-        Code::CONF_UTF16,
-        Code::CONF_IS_NGINX,
-        Code::CONF_YAML_UNSAFE,
-        Code::PREFIX_DIFFERS,
-    ],
+    CONF_FILE,
     &[Code::WRONG_CONF],
-    CONF,
+    CONF_LINES,
     &[Code::CONF_VALUE_CUT],
     &[Code::ENV_OVERRIDES_CONF],
     &[Code::LUA_PATH_MISWRITTEN, Code::PLUGIN_SERVER_MISSING],
@@ -93,8 +80,30 @@ const LAYERS: &[&[Code]] = &[
     &[Code::LUA_PATH_RELATIVE],
 ];
 
+/// Kong's executable is unusable.
+const EXECUTABLE: &[Code] = &[
+    Code::KONG_NOT_FOUND,
+    Code::KONG_NOT_RUNNABLE,
+    Code::KONG_HANGS,
+    Code::KONG_VERSION_UNKNOWN,
+    Code::KONG_VERSION_UNSUPPORTED,
+];
+/// kong.conf as a whole is unusable.
+const CONF_FILE: &[Code] = &[
+    Code::CONF_MISSING,
+    Code::CONF_NOT_A_FILE,
+    Code::CONF_UNREADABLE,
+    Code::CONF_EMPTY,
+    Code::CONF_TOO_LARGE,
+    Code::CONF_UNPARSABLE,
+    Code::CONF_UTF16,
+    Code::CONF_IS_NGINX,
+    Code::CONF_YAML_UNSAFE,
+    Code::PREFIX_DIFFERS,
+];
 pub const DATABASE: &[Code] = &[Code::DATABASE_UNREACHABLE, Code::DATABASE_NEEDS_BOOTSTRAP];
-pub const CONF: &[Code] = &[
+/// Kong reads a line of kong.conf differently than the user meant.
+pub const CONF_LINES: &[Code] = &[
     Code::CONF_SECTION,
     Code::CONF_KEY_UNKNOWN,
     Code::PLUGINS_QUOTED,
@@ -103,7 +112,8 @@ pub const CONF: &[Code] = &[
     Code::PLUGINS_EMPTY,
     Code::PLUGINS_OFF,
 ];
-const LOAD: &[Code] = &[
+/// A plugin does not load.
+const LOAD_ERRORS: &[Code] = &[
     Code::FILE_IS_FOLDER,
     Code::PLUGIN_ELSEWHERE,
     Code::PLUGIN_MISNAMED,
@@ -128,140 +138,159 @@ const SYMPTOMS: &[Code] = &[
 ];
 
 /// The steps at which a change of kong.conf can be stuck.
-const NOT_LOADED: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
+const STUCK_CHANGE: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
 
 /// Whether `cause` explains `effect`. If both have a subject and the cause is about a plugin, the subjects must match.
 fn explains(cause: &Finding, effect: &Finding) -> bool {
-    let effect_code = &effect.code;
-    let any = |lists: &[&[Code]]| lists.iter().any(|list| list.contains(effect_code));
-    let same =
+    let code = &effect.code;
+    let is_symptom = SYMPTOMS.contains(code);
+    let is_load_error = LOAD_ERRORS.contains(code);
+    let is_stuck_change = STUCK_CHANGE.contains(code);
+    let is_missing_file = matches!(code, Code::NO_HANDLER | Code::NO_SCHEMA);
+    let has_same_subject =
         cause.subject.is_none() || effect.subject.is_none() || cause.subject == effect.subject;
-    // Findings about lines of kong.conf list the affected plugins in their details.
-    let names_it = || {
-        let subject = effect.subject.as_deref();
-        subject.is_none_or(|name| {
-            cause.message.contains(name) || cause.details.iter().any(|d| d.contains(name))
-        })
-    };
-    let says = |words: &str| {
-        effect
-            .kong_says
-            .as_ref()
-            .is_some_and(|said| said.contains(words))
-    };
-    let leads_there = |line: &Option<String>| {
-        line.as_ref()
-            .is_some_and(|l| l.starts_with("lua_package_path"))
-    };
 
-    if let (Code::PLUGIN_ELSEWHERE, Some(Repair::Lines(lines))) = (effect_code, &cause.repair)
-        && lines.iter().any(|(_, line)| leads_there(line))
-    {
+    if *code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
         return true;
     }
 
     match &cause.code {
-        // Kong names the setting that it rejects.
-        Code::CONF_VALUE_CUT => {
-            let key = cause.subject.as_deref().unwrap_or_default();
-            // This finding has a repair only if the database rejects the value that Kong reads.
-            let database = cause.repair.is_some() && any(&[&[Code::DATABASE_UNREACHABLE]]);
-            database || (any(&[&[Code::CONF_REFUSED, Code::NGINX_DIRECTIVE_INVALID]]) && says(key))
+        Code::CONF_VALUE_CUT => match code {
+            // The cause has a repair only if the database rejects the value that Kong reads.
+            Code::DATABASE_UNREACHABLE => cause.repair.is_some(),
+            // Kong names the setting that it rejects.
+            Code::CONF_REFUSED | Code::NGINX_DIRECTIVE_INVALID => {
+                quotes_kong(effect, cause.subject.as_deref().unwrap_or_default())
+            }
+            _ => false,
+        },
+        Code::LUA_PATH_MISWRITTEN => match code {
+            Code::PLUGIN_ELSEWHERE => true,
+            Code::CONF_REFUSED => quotes_kong(effect, "cannot read"),
+            _ => is_load_error && quotes_kong(effect, "cannot read"),
+        },
+        Code::PLUGIN_SERVER_MISSING => match code {
+            Code::NO_HANDLER | Code::NO_SCHEMA => true,
+            Code::PLUGIN_SERVER_DOWN => has_same_subject,
+            Code::CONF_REFUSED => quotes_kong(effect, "pluginserver"),
+            _ => {
+                is_load_error
+                    && (quotes_kong(effect, "external plugin")
+                        || quotes_kong(effect, "plugin info"))
+            }
+        },
+        cause_code if EXECUTABLE.contains(cause_code) => *code == Code::CONF_REFUSED,
+        cause_code if CONF_FILE.contains(cause_code) => {
+            is_symptom || matches!(code, Code::NOT_PREPARED | Code::CONF_REFUSED)
         }
-        Code::LUA_PATH_MISWRITTEN => {
-            any(&[&[Code::PLUGIN_ELSEWHERE]])
-                || (any(&[LOAD, &[Code::CONF_REFUSED]]) && says("cannot read"))
+        Code::DISK_FULL | Code::PREFIX_NOT_WRITABLE | Code::PREFIX_UNREADABLE => {
+            is_symptom
+                || matches!(
+                    code,
+                    Code::NOT_PREPARED | Code::CONF_REFUSED | Code::PREPARED_NOT_RELOADED
+                )
         }
-        Code::PLUGIN_SERVER_MISSING => {
-            any(&[&[Code::NO_HANDLER, Code::NO_SCHEMA]])
-                || (any(&[&[Code::PLUGIN_SERVER_DOWN]]) && same)
-                || (any(&[LOAD]) && (says("external plugin") || says("plugin info")))
-                || (any(&[&[Code::CONF_REFUSED]]) && says("pluginserver"))
+        Code::WRONG_CONF => {
+            is_symptom
+                || is_load_error
+                || is_stuck_change
+                || matches!(
+                    code,
+                    Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT | Code::NOT_PREPARED
+                )
         }
-        code if LAYERS[0].contains(code) => any(&[&[Code::CONF_REFUSED]]),
-        code if LAYERS[2].contains(code) => {
-            any(&[SYMPTOMS, &[Code::NOT_PREPARED, Code::CONF_REFUSED]])
-        }
-        Code::DISK_FULL | Code::PREFIX_NOT_WRITABLE | Code::PREFIX_UNREADABLE => any(&[
-            SYMPTOMS,
-            &[
-                Code::NOT_PREPARED,
-                Code::CONF_REFUSED,
-                Code::PREPARED_NOT_RELOADED,
-            ],
-        ]),
-        Code::WRONG_CONF => any(&[
-            SYMPTOMS,
-            LOAD,
-            NOT_LOADED,
-            &[
-                Code::IN_USE_NOT_ENABLED,
-                Code::CONF_NOT_IN_EFFECT,
-                Code::NOT_PREPARED,
-            ],
-        ]),
         // A key other than the list of plugins affects only the plugins that its details name.
         Code::CONF_KEY_TWICE if cause.subject.is_some() => {
-            any(&[&[Code::NO_HANDLER, Code::NO_SCHEMA]]) && effect.subject.is_some() && names_it()
+            is_missing_file && effect.subject.is_some() && mentions_subject(cause, effect)
         }
-        code if CONF.contains(code) => {
-            any(&[SYMPTOMS, NOT_LOADED])
-                || (any(&[&[
-                    Code::IN_USE_NOT_ENABLED,
-                    Code::NO_HANDLER,
-                    Code::NO_SCHEMA,
-                    Code::DECLARATIVE_CONFIG_INVALID,
-                ]]) && (names_it() || matches!(code, Code::PLUGINS_EMPTY | Code::PLUGINS_OFF)))
+        cause_code if CONF_LINES.contains(cause_code) => {
+            let lacks_plugin = is_missing_file
+                || matches!(
+                    code,
+                    Code::IN_USE_NOT_ENABLED | Code::DECLARATIVE_CONFIG_INVALID
+                );
+            let disables_all = matches!(cause_code, Code::PLUGINS_EMPTY | Code::PLUGINS_OFF);
+            is_symptom
+                || is_stuck_change
+                || (lacks_plugin && (disables_all || mentions_subject(cause, effect)))
         }
         Code::ENV_OVERRIDES_CONF => {
-            any(&[
-                SYMPTOMS,
-                &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT],
-            ]) || (any(&[LOAD]) && names_it())
+            is_symptom
+                || matches!(code, Code::IN_USE_NOT_ENABLED | Code::CONF_NOT_IN_EFFECT)
+                || (is_load_error && mentions_subject(cause, effect))
         }
-        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => any(&[
-            SYMPTOMS,
-            NOT_LOADED,
-            &[Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED],
-        ]),
-        code if DATABASE.contains(code) => any(&[SYMPTOMS, NOT_LOADED, &[Code::ADMIN_API_BROKEN]]),
-        Code::ORPHAN_WORKERS => any(&[&[
-            Code::KONG_DOWN,
-            Code::STALE_PID_FILE,
-            Code::NGINX_DIRECTIVE_INVALID,
-        ]]),
-        Code::STALE_PID_FILE => any(&[&[Code::KONG_DOWN]]),
+        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => {
+            is_symptom
+                || is_stuck_change
+                || matches!(code, Code::CONF_NOT_IN_EFFECT | Code::NOT_PREPARED)
+        }
+        cause_code if DATABASE.contains(cause_code) => {
+            is_symptom || is_stuck_change || *code == Code::ADMIN_API_BROKEN
+        }
+        Code::ORPHAN_WORKERS => matches!(
+            code,
+            Code::KONG_DOWN | Code::STALE_PID_FILE | Code::NGINX_DIRECTIVE_INVALID
+        ),
+        Code::STALE_PID_FILE => *code == Code::KONG_DOWN,
         Code::FILES_UNREADABLE | Code::LINK_DANGLING | Code::FILES_CHANGED => {
-            any(&[SYMPTOMS]) || (same && any(&[LOAD]))
+            is_symptom || (has_same_subject && is_load_error)
         }
-        Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => same && any(&[LOAD]),
+        Code::OLD_STYLE_PLUGIN | Code::FILES_SHADOWED => has_same_subject && is_load_error,
+        // Without a subject, no plugin depends on the leaked entries.
         Code::LUA_PATH_LEAKED => {
             cause.subject.is_some()
-                && (any(&[SYMPTOMS]) || (cause.subject == effect.subject && any(&[LOAD])))
+                && (is_symptom || (cause.subject == effect.subject && is_load_error))
         }
-        Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => any(&[SYMPTOMS]),
-        Code::IN_USE_NOT_ENABLED => {
-            any(&[SYMPTOMS, NOT_LOADED, &[Code::DECLARATIVE_CONFIG_INVALID]])
-                || (*effect_code == Code::INIT_WORKER_FAILED && effect.subject.is_none())
-        }
-        code if LOAD.contains(code) => {
-            any(&[SYMPTOMS, NOT_LOADED, &[Code::DECLARATIVE_CONFIG_INVALID]])
-                || (*code != Code::ADMIN_API_BROKEN && *effect_code == Code::ADMIN_API_BROKEN)
-        }
-        Code::CONF_NOT_PREPARED => any(&[&[
-            Code::IN_USE_NOT_ENABLED,
-            Code::PREPARED_NOT_RELOADED,
-            Code::CONF_NOT_IN_EFFECT,
-        ]]),
-        Code::PREPARED_NOT_RELOADED => any(&[&[Code::STALE_ITERATOR]]),
-        Code::KONG_STOPPED => any(&[&[Code::ADMIN_API_UNREACHABLE, Code::NOT_READY]]),
-        Code::RELOAD_NOT_TAKEN => any(&[&[
-            Code::NOT_READY,
-            Code::PREPARED_NOT_RELOADED,
-            Code::RESTART_WOULD_FAIL,
-        ]]),
+        Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => is_symptom,
+        Code::IN_USE_NOT_ENABLED => match code {
+            Code::DECLARATIVE_CONFIG_INVALID => true,
+            Code::INIT_WORKER_FAILED => effect.subject.is_none(),
+            _ => is_symptom || is_stuck_change,
+        },
+        cause_code if LOAD_ERRORS.contains(cause_code) => match code {
+            Code::DECLARATIVE_CONFIG_INVALID => true,
+            Code::ADMIN_API_BROKEN => *cause_code != Code::ADMIN_API_BROKEN,
+            _ => is_symptom || is_stuck_change,
+        },
+        Code::CONF_NOT_PREPARED => matches!(
+            code,
+            Code::IN_USE_NOT_ENABLED | Code::PREPARED_NOT_RELOADED | Code::CONF_NOT_IN_EFFECT
+        ),
+        Code::PREPARED_NOT_RELOADED => *code == Code::STALE_ITERATOR,
+        Code::KONG_STOPPED => matches!(code, Code::ADMIN_API_UNREACHABLE | Code::NOT_READY),
+        Code::RELOAD_NOT_TAKEN => matches!(
+            code,
+            Code::NOT_READY | Code::PREPARED_NOT_RELOADED | Code::RESTART_WOULD_FAIL
+        ),
         _ => false,
     }
+}
+
+/// Whether the text of `cause` names the subject of `effect`, if that has one. Findings about lines
+/// of kong.conf list the affected plugins in their details.
+fn mentions_subject(cause: &Finding, effect: &Finding) -> bool {
+    effect.subject.as_deref().is_none_or(|name| {
+        cause.message.contains(name) || cause.details.iter().any(|detail| detail.contains(name))
+    })
+}
+
+/// Whether Kong's own message in the finding contains `phrase`.
+fn quotes_kong(finding: &Finding, phrase: &str) -> bool {
+    finding
+        .kong_says
+        .as_ref()
+        .is_some_and(|message| message.contains(phrase))
+}
+
+/// Whether the finding's repair writes a `lua_package_path` line.
+fn repairs_lua_path(finding: &Finding) -> bool {
+    let Some(Repair::Lines(edits)) = &finding.repair else {
+        return false;
+    };
+    edits
+        .iter()
+        .filter_map(|(_, text)| text.as_ref())
+        .any(|text| text.starts_with("lua_package_path"))
 }
 
 fn layer(code: &Code) -> usize {
@@ -272,14 +301,20 @@ fn layer(code: &Code) -> usize {
 }
 
 /// Sorts causes before consequences, errors before warnings, and earlier layers before later ones.
-pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
+pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by(|a, b| {
         layer(&a.code)
             .cmp(&layer(&b.code))
             .then_with(|| a.subject.cmp(&b.subject))
     });
     let mut seen = BTreeSet::new();
-    findings.retain(|f| seen.insert((f.code.clone(), f.subject.clone(), f.node.clone())));
+    findings.retain(|finding| {
+        seen.insert((
+            finding.code.clone(),
+            finding.subject.clone(),
+            finding.node.clone(),
+        ))
+    });
 
     // Start at the end: a finding that its consequences turn into an error turns its own cause into one too.
     for effect in (0..findings.len()).rev() {
@@ -289,7 +324,7 @@ pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
             continue;
         };
         findings[effect].follows = Some(findings[cause].code.clone());
-        if CONF.contains(&findings[cause].code) && findings[effect].code == Code::NO_HANDLER {
+        if CONF_LINES.contains(&findings[cause].code) && findings[effect].code == Code::NO_HANDLER {
             // Installing the names that Kong reads from a malformed line does not help.
             findings[effect].fix = findings[cause].fix.clone();
         }
@@ -297,30 +332,31 @@ pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
             findings[cause].severity = Severity::Error;
         }
     }
-    promise(&mut findings);
-    findings.sort_by_key(|f| (f.severity, f.follows.is_some()));
+
+    drop_needless_repairs(&mut findings);
+    drop_blocked_repairs(&mut findings);
+    findings.sort_by_key(|finding| (finding.severity, finding.follows.is_some()));
     findings
 }
 
-/// Drops the repairs that cannot be done or are not needed.
-fn promise(findings: &mut [Finding]) {
-    // The repair of the cause also resolves the consequence. Removing a plugin because its files are unreadable would
-    // be wrong, and a load that the cause's repair does anyway needs no second confirmation.
-    let mended: Vec<Code> = findings
+/// Drops the repairs of consequences whose cause has a repair. For example, it would be wrong to
+/// remove a plugin because its files are unreadable.
+fn drop_needless_repairs(findings: &mut [Finding]) {
+    let repairable_codes: Vec<Code> = findings
         .iter()
-        .filter(|f| f.can_fix)
-        .map(|f| f.code.clone())
+        .filter(|finding| finding.can_fix)
+        .map(|finding| finding.code.clone())
         .collect();
-    let unasked: Vec<Code> = findings
+    let automatic_codes: Vec<Code> = findings
         .iter()
-        .filter(|f| f.can_fix && !f.asks)
-        .map(|f| f.code.clone())
+        .filter(|finding| finding.can_fix && !finding.asks)
+        .map(|finding| finding.code.clone())
         .collect();
     for finding in findings.iter_mut() {
         let Some(cause) = finding
             .follows
             .as_ref()
-            .filter(|cause| mended.contains(cause))
+            .filter(|cause| repairable_codes.contains(cause))
         else {
             continue;
         };
@@ -329,20 +365,28 @@ fn promise(findings: &mut [Finding]) {
             .as_ref()
             .is_some_and(|repair| *repair != Repair::Load)
         {
-            (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
-        } else if unasked.contains(cause) {
+            finding.drop_repair();
+        } else if automatic_codes.contains(cause) {
+            // The cause's repair loads kong.conf anyway, so that needs no confirmation.
             finding.asks = false;
         }
     }
-    // Do not load a configuration that cannot load. Migrations run only with `--migrations`, and Kong rejects a
-    // configuration that lacks them.
-    let blocks = |f: &&Finding| {
-        f.severity == Severity::Error
-            && (!f.can_fix || f.repair == Some(Repair::Migrate))
-            && f.follows.is_none()
-            && is_in_the_way(&f.code)
+}
+
+/// Drops the repairs that load kong.conf, if an error that stays would make Kong reject it.
+fn drop_blocked_repairs(findings: &mut [Finding]) {
+    // Migrations run only with `--migrations`, so they count as an error that stays.
+    let is_blocker = |finding: &&Finding| {
+        finding.severity == Severity::Error
+            && (!finding.can_fix || finding.repair == Some(Repair::Migrate))
+            && finding.follows.is_none()
+            && prevents_loading(&finding.code)
     };
-    let Some(blocker) = findings.iter().find(blocks).map(|f| f.code.clone()) else {
+    let Some(blocker) = findings
+        .iter()
+        .find(is_blocker)
+        .map(|finding| finding.code.clone())
+    else {
         return;
     };
     for finding in findings.iter_mut() {
@@ -350,7 +394,7 @@ fn promise(findings: &mut [Finding]) {
             finding.repair,
             Some(Repair::Load | Repair::List { .. } | Repair::Lines(_))
         ) {
-            (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
+            finding.drop_repair();
             finding.details.push(format!(
                 "--fix can repair this only after {blocker} is fixed"
             ));
@@ -359,10 +403,10 @@ fn promise(findings: &mut [Finding]) {
 }
 
 /// Whether an error with this code keeps Kong from loading any list of plugins.
-fn is_in_the_way(code: &Code) -> bool {
+fn prevents_loading(code: &Code) -> bool {
     layer(code) < layer(&Code::WRONG_CONF)
         || DATABASE.contains(code)
-        || LOAD.contains(code)
+        || LOAD_ERRORS.contains(code)
         || matches!(
             code,
             Code::NGINX_DIRECTIVE_INVALID
@@ -384,7 +428,10 @@ mod tests {
     use super::*;
 
     fn codes(findings: Vec<Finding>) -> Vec<Code> {
-        ordered(findings).into_iter().map(|f| f.code).collect()
+        link_and_sort(findings)
+            .into_iter()
+            .map(|finding| finding.code)
+            .collect()
     }
 
     #[test]
@@ -401,10 +448,16 @@ mod tests {
             .detail("`plugin = bundled,foo`");
         let used = Finding::error(Code::IN_USE_NOT_ENABLED, "foo is in use").about("foo");
         let fails = Finding::error(Code::RESTART_WOULD_FAIL, "would not");
-        let found = ordered(vec![fails, used, typo]);
-        let seen: Vec<_> = found
+        let findings = link_and_sort(vec![fails, used, typo]);
+        let seen: Vec<_> = findings
             .iter()
-            .map(|f| (f.code.clone(), f.severity, f.follows.clone()))
+            .map(|finding| {
+                (
+                    finding.code.clone(),
+                    finding.severity,
+                    finding.follows.clone(),
+                )
+            })
             .collect();
         assert_eq!(
             seen,
@@ -436,7 +489,7 @@ mod tests {
 
     #[test]
     fn unreadable_files_are_repaired_without_delisting_the_plugin() {
-        let closed = Finding::error(Code::FILES_UNREADABLE, "")
+        let unreadable = Finding::error(Code::FILES_UNREADABLE, "")
             .about("foo")
             .repair(Repair::Readable(Vec::new()));
         let drop = Repair::List {
@@ -446,22 +499,23 @@ mod tests {
         let missing = Finding::error(Code::NO_HANDLER, "")
             .about("foo")
             .repair(drop);
-        let found = ordered(vec![missing, closed]);
-        assert_eq!(found[0].code, Code::FILES_UNREADABLE);
-        assert_eq!(
-            (found[1].follows.clone(), &found[1].repair),
-            (Some(Code::FILES_UNREADABLE), &None)
-        );
+        let findings = link_and_sort(vec![missing, unreadable]);
+        assert_eq!(findings[0].code, Code::FILES_UNREADABLE);
+        assert_eq!(findings[1].follows, Some(Code::FILES_UNREADABLE));
+        assert_eq!(findings[1].repair, None);
     }
 
     #[test]
     fn pending_migrations_block_loading() {
         let pending =
-            Finding::error(Code::MIGRATIONS_PENDING, "").repair_if_allowed(Repair::Migrate);
+            Finding::error(Code::MIGRATIONS_PENDING, "").repair_with_consent(Repair::Migrate);
         let edited = Finding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::Load);
-        let found = ordered(vec![edited, pending]);
+        let findings = link_and_sort(vec![edited, pending]);
         assert_eq!(
-            found.iter().map(|f| f.can_fix).collect::<Vec<_>>(),
+            findings
+                .iter()
+                .map(|finding| finding.can_fix)
+                .collect::<Vec<_>>(),
             [true, false]
         );
     }
@@ -470,6 +524,10 @@ mod tests {
     fn no_repair_is_offered_while_a_plugin_cannot_load() {
         let broken = Finding::error(Code::PLUGIN_SYNTAX_ERROR, "").about("foo");
         let reload = Finding::error(Code::RELOAD_NOT_TAKEN, "").repair(Repair::Load);
-        assert!(ordered(vec![broken, reload]).iter().all(|f| !f.can_fix));
+        assert!(
+            link_and_sort(vec![broken, reload])
+                .iter()
+                .all(|finding| !finding.can_fix)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The checks, one file for each family. They only report problems; [`super::causes`] links them to each other.
+//! The doctor's checks: pure functions from [`Facts`] to findings, one file for each family. They only
+//! report problems; [`super::causes`] links them to each other.
 #![deny(clippy::disallowed_methods)]
 
 pub(super) mod conf;
@@ -18,7 +19,8 @@ mod values;
 use super::{Facts, Finding};
 
 pub fn all(facts: &Facts) -> Vec<Finding> {
-    if facts.is_of_no_known_kind() {
+    // Without a supported version of Kong, no other fact was gathered.
+    if facts.has_unsupported_version() {
         return surroundings::check(facts);
     }
     let families = [

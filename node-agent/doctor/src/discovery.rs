@@ -2,6 +2,9 @@
 //!
 //! The result goes into the agent's configuration. So this takes more evidence into account than [`locate`], which
 //! guesses at each start, and it fails where the evidence contradicts a guess.
+//!
+//! For each path, the first of these counts: the user's option, the start command in the unit, the
+//! command line of a process above Kong's master, and Kong's default.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,11 +21,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
-use crate::gather::{KongLocation, gather, plain};
+use crate::gather::{KongLocation, gather, normalize_switch};
 use crate::origin::{Origin, origin};
 
 /// Time limit for one of Kong's commands.
-const LIMIT: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Installation {
@@ -37,20 +40,20 @@ pub struct Installation {
 
 /// A command line that starts Kong or prepares its prefix.
 #[derive(Debug, PartialEq, Eq)]
-struct Start {
+struct StartCommand {
     bin: PathBuf,
     conf: Option<PathBuf>,
     prefix: Option<PathBuf>,
 }
 
-impl Start {
-    /// An interpreter or a wrapper may come before `kong`.
+impl StartCommand {
+    /// Parses a command line. An interpreter or a wrapper may come before `kong`.
     fn parse(words: &[String]) -> Option<Self> {
-        let starts = |pair: &[String]| {
+        let is_start = |pair: &[String]| {
             Path::new(&pair[0]).ends_with("kong")
                 && matches!(pair[1].as_str(), "start" | "restart" | "prepare")
         };
-        let words = &words[words.windows(2).position(starts)?..];
+        let words = &words[words.windows(2).position(is_start)?..];
         let option = |names: [&str; 2]| {
             let value = words
                 .windows(2)
@@ -84,82 +87,103 @@ fn not_located(why: impl Into<String>, option: &str) -> Fault {
     Fault::new(Code::KONG_NOT_LOCATED, why).hint(format!("name it with {option}"))
 }
 
-/// Completes `told`.
+/// Finds the paths that the user's `options` leave open.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_LOCATED`, `CONF_MISSING`.
-pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
-    let known = match told
-        .prefix
-        .clone()
-        .or_else(|| prefix_of(told.conf.as_deref()?))
-    {
-        Some(prefix) => Some(prefix),
-        None if process::prefixes().is_empty() => None,
-        None => Some(locate::prefix().map_err(|fault| not_located(fault.message, "--prefix"))?),
-    };
-    let tree = known.as_deref().and_then(ProcessTree::of);
-    let unit = unit(known.as_deref(), tree.as_ref());
-    let above = tree
+// RENAME: find_kong
+pub async fn kong(options: &KongSection) -> Result<Installation, Fault> {
+    let known_prefix = find_prefix(options)?;
+    let tree = known_prefix.as_deref().and_then(ProcessTree::of);
+    let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
+
+    let parent_commands = tree
         .iter()
         .flat_map(|tree| process::commands_above(tree.master.pid));
-    let in_unit = unit.as_ref().and_then(Start::of);
-    let bin = bin(told, in_unit.as_ref())?;
-    let is_from_title = in_unit.is_none() && told.conf.is_none();
-    let start = in_unit.or_else(|| above.into_iter().find_map(|words| Start::parse(&words)));
+    let unit_start = unit.as_ref().and_then(StartCommand::of);
+    let bin = find_executable(options, unit_start.as_ref())?;
+    let is_from_title = unit_start.is_none() && options.conf.is_none();
+    let start = unit_start.or_else(|| {
+        parent_commands
+            .into_iter()
+            .find_map(|words| StartCommand::parse(&words))
+    });
 
-    let directory = known
+    // Relative paths of the start command begin in Kong's working directory.
+    let directory = known_prefix
         .as_deref()
         .map(working_directory::of)
         .or_else(|| unit.as_ref()?.directory());
     let absolute = |path: &PathBuf| directory.as_deref().unwrap_or(Path::new("/")).join(path);
-    let named = told
+    let named_conf = options
         .conf
         .clone()
         .or_else(|| start.as_ref()?.conf.as_ref().map(absolute));
     if is_from_title
-        && let Some(conf) = &named
+        && let Some(conf) = &named_conf
         && let Some(tree) = &tree
     {
         check_title(conf, tree)?;
     }
-    let mut place = KongLocation {
-        conf: named.clone().unwrap_or_else(locate::conf),
-        prefix: known.or_else(|| start.as_ref()?.prefix.as_ref().map(absolute)),
+    let mut location = KongLocation {
+        conf: named_conf.clone().unwrap_or_else(locate::conf),
+        prefix: known_prefix.or_else(|| start.as_ref()?.prefix.as_ref().map(absolute)),
         bin,
-        nginx_conf: told.nginx_conf.clone(),
+        nginx_conf: options.nginx_conf.clone(),
         credentials: Credentials::new(None, None, None),
-        limit: LIMIT,
+        limit: COMMAND_TIMEOUT,
         surroundings: Default::default(),
     };
 
-    if named.is_none() && start.is_none() {
-        place.conf = guess_conf(&place, tree.is_some()).await?;
+    if named_conf.is_none() && start.is_none() {
+        location.conf = guess_conf(&location, tree.is_some()).await?;
     }
-    // Kong reads a usual file once the agent has created it. Any other must exist.
-    let required = [&place.conf]
-        .into_iter()
-        .filter(|conf| !locate::is_usual(conf))
-        .chain(&place.nginx_conf);
-    if let Some(missing) = required.into_iter().find(|path| !path.is_file()) {
-        let fault = Fault::new(
-            Code::CONF_MISSING,
-            format!("there is no file {}", missing.display()),
-        );
-        return Err(fault.hint("name the files that Kong is started with: --conf, --nginx-conf"));
-    }
+    ensure_files_exist(&location)?;
 
     Ok(Installation {
-        prefix: place.prefix(Dialect::default().grammar),
+        prefix: location.prefix(Dialect::default().grammar),
         unit: unit.and_then(|unit| unit.name()),
         is_running: tree.is_some(),
-        bin: place.bin,
-        conf: place.conf,
-        nginx_conf: place.nginx_conf,
+        bin: location.bin,
+        conf: location.conf,
+        nginx_conf: location.nginx_conf,
     })
 }
 
-/// Kong's user chooses the titles of its processes, and must not make root edit just any file.
+/// Finds the prefix from the options, or that of the running Kong. `None` if neither tells.
+fn find_prefix(options: &KongSection) -> Result<Option<PathBuf>, Fault> {
+    let prefix = options
+        .prefix
+        .clone()
+        .or_else(|| prefix_of(options.conf.as_deref()?));
+    if prefix.is_some() || process::prefixes().is_empty() {
+        return Ok(prefix);
+    }
+    locate::prefix()
+        .map(Some)
+        .map_err(|fault| not_located(fault.message, "--prefix"))
+}
+
+fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
+    let mut required = Vec::new();
+    // A kong.conf in a default place may be missing: Kong reads it once the agent has created it.
+    if !locate::is_usual(&location.conf) {
+        required.push(&location.conf);
+    }
+    required.extend(&location.nginx_conf);
+
+    let Some(missing) = required.into_iter().find(|path| !path.is_file()) else {
+        return Ok(());
+    };
+    let fault = Fault::new(
+        Code::CONF_MISSING,
+        format!("there is no file {}", missing.display()),
+    );
+    Err(fault.hint("name the files that Kong is started with: --conf, --nginx-conf"))
+}
+
+/// Checks a kong.conf that only the title of a process names. Kong's user chooses these titles, and
+/// must not make root edit just any file.
 fn check_title(conf: &Path, tree: &ProcessTree) -> Result<(), Fault> {
     let is_doubtful = |file: ConfFile| file.owner.0 != tree.rights.user && !file.is_clearly_kongs();
     if tree.rights.drops_root()
@@ -188,27 +212,40 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
 }
 
 /// The unit of the running Kong, else the one of Kong's package.
-fn unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
+fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
     // A Kong from a shell is in the unit of that shell, such as ssh.service, which must not get the boot gate.
     let running = tree.and_then(|tree| {
         let master = tree.master.pid;
         Unit::of_process(master)
-            .filter(|unit| unit.main_pid() == Some(master) || Start::of(unit).is_some())
+            .filter(|unit| unit.main_pid() == Some(master) || StartCommand::of(unit).is_some())
     });
-    let fits = |unit: &Unit| {
-        let theirs = Start::of(unit).and_then(|start| start.prefix);
-        theirs
-            .zip(prefix)
-            .is_none_or(|(theirs, prefix)| process::is_same(&theirs, prefix))
-    };
-    running.or_else(|| Unit::packaged().find(fits))
+    running.or_else(|| Unit::packaged().find(|unit| may_start_prefix(unit, prefix)))
 }
 
-fn bin(told: &KongSection, in_unit: Option<&Start>) -> Result<PathBuf, Fault> {
-    let in_unit = in_unit
+/// False only if the unit is known to start a Kong with another prefix.
+fn may_start_prefix(unit: &Unit, prefix: Option<&Path>) -> bool {
+    match (
+        StartCommand::of(unit).and_then(|start| start.prefix),
+        prefix,
+    ) {
+        (Some(unit_prefix), Some(prefix)) => process::is_same(&unit_prefix, prefix),
+        _ => true,
+    }
+}
+
+fn find_executable(
+    options: &KongSection,
+    unit_start: Option<&StartCommand>,
+) -> Result<PathBuf, Fault> {
+    let unit_start = unit_start
         .map(|start| start.bin.clone())
         .filter(|bin| bin.is_absolute());
-    let why = match told.bin.clone().or(in_unit).or_else(|| locate::bin().ok()) {
+    let why = match options
+        .bin
+        .clone()
+        .or(unit_start)
+        .or_else(|| locate::bin().ok())
+    {
         Some(bin) if bin.is_file() => return Ok(bin),
         Some(bin) => format!("there is no file {}", bin.display()),
         None => "`kong` is not in PATH".into(),
@@ -218,42 +255,46 @@ fn bin(told: &KongSection, in_unit: Option<&Start>) -> Result<PathBuf, Fault> {
 }
 
 /// The kong.conf of a Kong whose start command is not visible: the usual one, unless the running settings contradict it.
-async fn guess_conf(place: &KongLocation, is_running: bool) -> Result<PathBuf, Fault> {
-    let usual = place.conf.display();
-    if !place.conf.is_file() {
+async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf, Fault> {
+    let usual = location.conf.display();
+    if !location.conf.is_file() {
         return Err(not_located(
             format!("there is no {usual}, and no command shows which file Kong reads"),
             &format!("--conf; for a Kong that has only variables: --conf {usual}"),
         ));
     }
-    if !is_running || runs_as_written(place) == Some(true) {
-        return Ok(place.conf.clone());
+    if !is_running || runs_as_written(location) == Some(true) {
+        return Ok(location.conf.clone());
     }
 
-    match origin(&gather(place, &|_| {}).await) {
+    match origin(&gather(location, &|_| {}).await) {
         Origin::OtherConf(Some(other)) => Ok(other),
         Origin::OtherConf(None) => Err(not_located(
             format!("the running Kong was started with another file than {usual}"),
             "--conf",
         )),
-        Origin::Conf | Origin::Unloaded | Origin::Environment => Ok(place.conf.clone()),
+        Origin::Conf | Origin::EditedConf | Origin::Environment => Ok(location.conf.clone()),
     }
 }
 
 /// Whether Kong runs with every value of the file. This needs none of Kong's commands, which take seconds.
-fn runs_as_written(place: &KongLocation) -> Option<bool> {
+fn runs_as_written(location: &KongLocation) -> Option<bool> {
     let dialect = Dialect::default();
-    let written = ConfFile::read(&place.conf, dialect.grammar)
+    let written = ConfFile::read(&location.conf, dialect.grammar)
         .ok()?
         .conf
         .to_map();
-    let prepared = KongEnv::read(&place.prefix(dialect.grammar), &dialect).ok()?;
+    let prepared = KongEnv::read(&location.prefix(dialect.grammar), &dialect).ok()?;
 
-    let bare = |value: &str| plain(value).trim_end_matches('/').replace(' ', "");
+    let normalize = |value: &str| {
+        normalize_switch(value)
+            .trim_end_matches('/')
+            .replace(' ', "")
+    };
     let is_running = |(key, value): (&String, &String)| {
         prepared
             .get(key)
-            .is_some_and(|running| bare(running) == bare(value))
+            .is_some_and(|running| normalize(running) == normalize(value))
     };
     Some(
         written
@@ -269,10 +310,11 @@ mod tests {
 
     #[test]
     fn a_start_command_names_executable_conf_and_prefix() {
-        let parse =
-            |line: &str| Start::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let parse = |line: &str| {
+            StartCommand::parse(&line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        };
         let start = |conf: Option<&str>, prefix: Option<&str>| {
-            Some(Start {
+            Some(StartCommand {
                 bin: "/bin/kong".into(),
                 conf: conf.map(Into::into),
                 prefix: prefix.map(Into::into),

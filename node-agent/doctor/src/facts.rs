@@ -1,4 +1,8 @@
-//! What was observed on a node: the input of [`super::diagnose`].
+//! What the doctor has observed on a node: the input of [`super::diagnose`].
+//!
+//! Kong's settings appear in three forms. [`Conf`] is kong.conf as written. [`PreparedConf`] is what
+//! the last `kong prepare` has rendered into the prefix, which the next reload loads. [`Api`] has
+//! what the running Kong reports. The methods at the end word the advice that many checks share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -21,12 +25,13 @@ use super::lines::Line;
 pub enum ConfSource {
     #[default]
     File,
+    /// A file, but variables override its plugins or its Lua path.
     Both,
     /// `KONG_…` variables, as in a container.
     Environment,
 }
 
-/// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
+/// A field of type `Option<Result<…>>` is `None` if an earlier failure prevented its check.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub conf_path: PathBuf,
@@ -49,28 +54,31 @@ pub struct Facts {
     pub api: Api,
     pub log: LogMessages,
     /// By plugin.
-    pub thrown: BTreeMap<String, RecentLuaErrors>,
+    pub lua_errors: BTreeMap<String, RecentLuaErrors>,
     /// Workers that ended abnormally in the last minute.
     pub crashes: Vec<Crash>,
     /// The files of every plugin that is listed or in use, and neither bundled with Kong nor external.
-    pub plugins: BTreeMap<String, Files>,
+    pub plugins: BTreeMap<String, PluginFiles>,
     pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed: BTreeMap<String, PathBuf>,
     /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
     /// `None`: there was no trial.
+    // RENAME: load_failures
     pub refused: Option<Vec<LoadFailure>>,
     /// Why there was no trial, or only a part of it.
     pub untested: Option<Failure>,
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
+    // RENAME: declarative_error
     pub declarative: Option<Failure>,
     /// Why the disk of the prefix has no room.
     pub disk_full: Option<String>,
     /// Why Kong's user cannot write the prefix.
-    pub prefix_closed: Option<String>,
+    pub prefix_not_writable: Option<String>,
 }
 
+/// kong.conf as written.
 #[derive(Clone, Debug, Default)]
 pub struct Conf {
     /// The lines as a person reads them.
@@ -82,15 +90,18 @@ pub struct Conf {
     pub values: BTreeMap<String, String>,
     /// The file itself; `None` for a kong.yml.
     pub text: Option<KongConf>,
-    /// Plugins whose files are found only through a `lua_package_path` line that does not count, with its number.
+    /// Plugins that only an overridden `lua_package_path` line leads to, each with that line's number.
+    // RENAME: overridden_path_lines
     pub lost: BTreeMap<String, usize>,
     pub lua_path: String,
     /// Whether the file is newer than `.kong_env`.
-    pub younger: bool,
+    pub is_newer_than_prepared: bool,
     /// Other configuration files that match the running settings where this one does not.
+    // RENAME: better_matches
     pub others: Vec<PathBuf>,
 }
 
+/// The result of `kong prepare` with this kong.conf in a scratch prefix.
 #[derive(Clone, Debug, Default)]
 pub struct RenderedKeys {
     /// Keys Kong knows.
@@ -99,6 +110,7 @@ pub struct RenderedKeys {
     pub differing: BTreeSet<String>,
 }
 
+/// The prefix's `.kong_env`.
 #[derive(Clone, Debug, Default)]
 pub struct PreparedConf {
     pub names: Vec<String>,
@@ -107,16 +119,19 @@ pub struct PreparedConf {
     /// Whether Kong's master can read it.
     pub readable: bool,
     /// Entries that came from the `LUA_PATH` of the shell that rendered it.
+    // RENAME: leaked_lua_path
     pub leaked: Vec<String>,
     /// Kong's error when it renders this configuration again.
+    // RENAME: render_error
     pub refused: Option<String>,
 }
 
+/// The state of Kong's master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
     #[default]
     Down,
-    Held,
+    Suspended,
     Running,
 }
 
@@ -125,22 +140,32 @@ pub struct Processes {
     pub state: State,
     pub master: i32,
     pub user: u32,
+    /// The number of workers that take connections.
     pub serving: usize,
     /// Whether the workers started before `.kong_env` was written.
     pub older_than_prepared: bool,
     /// Pid and age in seconds of workers that finish old requests.
     pub draining: Vec<(i32, u64)>,
     /// Age in seconds of the youngest worker that takes connections.
-    pub youngest: u64,
-    /// A pid file without its master: the file, the pid, and the process that has this pid now.
-    pub stale_pid: Option<(PathBuf, i32, Option<String>)>,
+    pub youngest_worker_age: u64,
+    pub stale_pid: Option<StalePidFile>,
     /// Workers without a master.
     pub orphans: Vec<i32>,
 }
 
+/// A pid file that does not name Kong's master.
+#[derive(Clone, Debug)]
+pub struct StalePidFile {
+    pub path: PathBuf,
+    pub pid: i32,
+    /// Describes the process that has this pid now, if there is one.
+    pub other_process: Option<String>,
+}
+
+/// The answers of the Admin API and the Status API.
 #[derive(Clone, Debug, Default)]
 pub struct Api {
-    /// `None`: there is no Admin API, or Kong does not run.
+    /// The answer to `GET /`. `None` if there is no Admin API, or Kong does not run.
     pub root: Option<Result<Root, Failure>>,
     pub readiness: Option<Readiness>,
     /// Why kctl and the Status API do not accept each other's certificates.
@@ -160,20 +185,28 @@ pub struct RecentLuaErrors {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogMessages {
     /// Why Kong rejected the last reload.
+    // RENAME: reload_error
     pub refused: Option<String>,
+    /// An `[emerg]` of nginx, such as a port that is taken.
     pub emergency: Option<String>,
+    /// An error in the `init_worker` phase.
     pub worker_init: Option<String>,
+    /// Why Kong could not rebuild its plugins iterator, and so ignores changed configurations.
+    // RENAME: stale_iterator
     pub stale: Option<String>,
+    /// The last Lua error at run time.
     pub runtime: Option<String>,
 }
 
+/// The files of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct PluginFiles {
     /// Where Lua finds the handler, in the order of the Lua path, one for each directory.
     pub handlers: Vec<PathBuf>,
     pub schemas: Vec<PathBuf>,
     /// The entry of the Lua path that leads to the first handler, if it is relative.
     pub relative: Option<String>,
+    /// Symbolic links on the way to its files that lead nowhere.
     pub dangling: Vec<PathBuf>,
     /// Folders in places where a Lua file should be.
     pub folders: Vec<PathBuf>,
@@ -182,8 +215,9 @@ pub struct Files {
     /// Its folder on the Lua path, when that lacks the handler, and the names in it.
     pub incomplete: Option<(PathBuf, Vec<String>)>,
     /// An installed plugin with a similar name.
-    pub alike: Option<SimilarName>,
+    pub similar_name: Option<SimilarName>,
     /// Files and folders that the workers may not read or enter.
+    // RENAME: unreadable
     pub closed: Vec<PathBuf>,
     /// The user that the workers run as.
     pub reader: u32,
@@ -197,6 +231,7 @@ pub struct Files {
 pub struct SimilarName {
     pub name: String,
     /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
+    // RENAME: is_same_plugin
     pub same: bool,
 }
 
@@ -219,6 +254,7 @@ pub struct BrokenPluginServer {
     pub why: String,
 }
 
+/// An error of the scratch Kong, with the plugin that caused it, if that is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadFailure {
     pub plugin: Option<String>,
@@ -228,6 +264,7 @@ pub struct LoadFailure {
 #[derive(Clone, Debug, Default)]
 pub struct Database {
     /// Whether Kong uses a database.
+    // RENAME: is_used
     pub used: bool,
     /// The result of `kong migrations list`, if it failed or migrations are left to run.
     pub trouble: Option<Failure>,
@@ -260,12 +297,13 @@ impl Conf {
     }
 }
 
-impl Files {
+impl PluginFiles {
     /// Whether some of its files may be on this node, also under another name or outside the Lua path.
-    pub fn are_there(&self) -> bool {
+    pub fn may_exist(&self) -> bool {
         let lists = [&self.handlers, &self.schemas, &self.dangling, &self.folders];
-        let near = self.elsewhere.is_some() || self.alike.is_some() || self.incomplete.is_some();
-        near || lists.iter().any(|list| !list.is_empty())
+        let has_near_miss =
+            self.elsewhere.is_some() || self.similar_name.is_some() || self.incomplete.is_some();
+        has_near_miss || lists.iter().any(|list| !list.is_empty())
     }
 }
 
@@ -290,6 +328,12 @@ impl Facts {
         self.processes.state == State::Running
     }
 
+    /// Whether the list in kong.conf names the plugin.
+    pub fn is_in_conf(&self, plugin: &str) -> bool {
+        self.conf()
+            .is_some_and(|conf| conf.names.iter().any(|name| name == plugin))
+    }
+
     /// Whether the running Kong has loaded the plugin.
     pub fn is_loaded(&self, plugin: &str) -> bool {
         self.root()
@@ -304,12 +348,13 @@ impl Facts {
     }
 
     /// The key that lists the plugins, for messages.
+    // RENAME: plugins_key
     pub fn key(&self) -> &'static str {
         self.dialect.key()
     }
 
     /// The plugin list that the running Kong reports, in the form of `plugins`.
-    pub fn told(&self) -> Option<Vec<String>> {
+    pub fn running_plugin_list(&self) -> Option<Vec<String>> {
         let mut names = self.root()?.configured_plugins.clone()?;
         if self.key() == "custom_plugins" {
             // Kong always loads its bundled plugins.
@@ -319,7 +364,7 @@ impl Facts {
     }
 
     /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
-    pub fn is_of_no_known_kind(&self) -> bool {
+    pub fn has_unsupported_version(&self) -> bool {
         let Some(Err(failure)) = &self.version else {
             return false;
         };
@@ -350,6 +395,7 @@ impl Facts {
     }
 
     /// The advice to give a setting this value, and to load it.
+    // RENAME: advise_setting
     pub fn set(&self, key: &str, value: &str) -> String {
         let how = match self.conf_source {
             ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
@@ -375,16 +421,15 @@ impl Facts {
 
     /// `-c CONF -p PREFIX`, for commands that are shown.
     pub fn flags(&self) -> String {
-        // Without a prepared configuration, the file itself sets the prefix.
-        let prefix = self
-            .dialect
-            .prepared
-            .map(|_| format!(" -p {}", self.prefix.display()));
-        (self.conf_flag() + &prefix.unwrap_or_default())
-            .trim_start()
-            .to_owned()
+        let mut flags = self.conf_flag();
+        // For a version of Kong without a prepared configuration, the file itself sets the prefix.
+        if self.dialect.prepared.is_some() {
+            flags += &format!(" -p {}", self.prefix.display());
+        }
+        flags.trim_start().to_owned()
     }
 
+    /// The command that makes Kong load kong.conf.
     pub fn load_command(&self) -> String {
         match self.dialect.takes {
             _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
@@ -398,7 +443,7 @@ impl Facts {
         }
     }
 
-    /// Reloads without reading kong.conf.
+    /// The command that reloads Kong without reading kong.conf.
     pub fn reload_command(&self) -> String {
         match self.dialect.prepared {
             Some(_) => format!("kong reload -p {}", self.prefix.display()),

@@ -26,108 +26,126 @@ use kctl_node_agent::gateway::process::{self, ProcessTree, start_environment, wo
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use super::facts::{Api, Conf, Facts, PreparedConf, Processes, State};
+use super::facts::{Api, Conf, Facts, PreparedConf, Processes, StalePidFile, State};
 use super::{lines, log};
 
 use location::Settings;
 pub use location::{KongLocation, Surroundings};
 use plugins::{READ, WRITE};
-pub(crate) use trials::{boot, remove_plugin};
+pub(crate) use trials::{boot_scratch_kong, remove_plugin};
 
 /// Time limit for one HTTP request.
-const HTTP: Duration = Duration::from_secs(5);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Workers count as older than `.kong_env` only if they started this many clock ticks before it.
+const AGE_MARGIN_TICKS: u64 = 200;
 
 /// Collects all facts; `progress` is called with the name of each step.
-pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
+pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong version");
-    let answer = trials::version(place).await;
+    let answer = trials::read_version(location).await;
     let dialect = answer
         .as_ref()
         .map(|(_, dialect)| dialect.clone())
         .unwrap_or_default();
     let version = answer.map(|(version, _)| version);
-    let prefix = place.prefix(dialect.grammar);
-    let runnable = version.is_ok();
+    let prefix = location.prefix(dialect.grammar);
+    let is_runnable = version.is_ok();
     let mut facts = Facts {
-        conf_path: place.conf.clone(),
+        conf_path: location.conf.clone(),
         prefix,
         dialect: dialect.clone(),
         version: Some(version),
         ..Facts::default()
     };
-    if facts.is_of_no_known_kind() {
+    if facts.has_unsupported_version() {
         return facts;
     }
 
     progress("kong.conf and the prefix");
     let tree = ProcessTree::of(&facts.prefix);
-    let cli = place.cli(&facts.prefix);
-    let settings = place.settings(dialect.grammar, tree.is_some(), &cli);
+    let cli = location.cli(&facts.prefix);
+    let settings = location.settings(dialect.grammar, tree.is_some(), &cli);
     let file = settings.as_ref().map(|settings| &settings.file);
-    let env = prepared_env(file, &facts);
+    let env_result = prepared_env(file, &facts);
+    let env = env_result.as_ref().ok();
     facts.conf_source = settings
         .as_ref()
         .map(|settings| settings.source)
         .unwrap_or_default();
-    facts.processes = processes(&facts.prefix, tree.as_ref(), env.as_ref().ok());
+    facts.processes = describe_processes(&facts.prefix, tree.as_ref(), env);
     facts.directory = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree.as_ref());
-    let read = settings
-        .as_ref()
-        .map(|settings| conf(settings, env.as_ref().ok(), place, dialect.grammar));
-    facts.conf = Some(read.map_err(Clone::clone));
-    facts.prepared = Some(
-        env.as_ref()
-            .map(|env| prepared(env, &facts))
-            .map_err(Clone::clone),
-    );
+    facts.conf = Some(match &settings {
+        Ok(settings) => Ok(describe_conf(settings, env, location, dialect.grammar)),
+        Err(failure) => Err(failure.clone()),
+    });
+    facts.prepared = Some(match &env_result {
+        Ok(env) => Ok(describe_prepared(env, &facts)),
+        Err(failure) => Err(failure.clone()),
+    });
     facts.disk_full = durable::ensure_room(&[&facts.prefix], 0)
         .err()
-        .map(|e| e.message);
-    facts.prefix_closed = why_closed(&facts.prefix, &facts.processes, tree.is_some());
+        .map(|failure| failure.message);
+    facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
 
-    if let (Ok(env), State::Running) = (&env, facts.processes.state) {
+    if let Some(env) = env
+        && facts.is_running()
+    {
         progress("the Admin API and the Status API");
-        facts.api = api(place, env).await;
+        facts.api = query_apis(location, env).await;
     }
+    // Read the logs after the requests, because a failing Admin API writes its error there.
+    read_logs(&mut facts, location, env, tree.as_ref());
 
-    // Read the log after the requests, because a failing Admin API writes its error there.
-    let mut logs = env.as_ref().map_or_else(
-        |_| vec![facts.prefix.join("logs/error.log")],
-        |e| e.error_logs(&facts.prefix),
-    );
-    logs.extend(place.surroundings.stderr_copy.clone());
-    facts.log = log::read(&logs);
-    if let (Ok(env), Some(tree)) = (&env, &tree) {
-        facts.thrown = lua_errors::read(&logs, env, tree);
-        facts.crashes = lua_errors::crashes(&logs, tree.master.pid);
-    }
+    let config_home = match file {
+        Ok(file) => Some(ConfigHome::of(|key| file.conf.get(key))),
+        Err(_) => env.map(KongEnv::home),
+    };
+    facts.database.used = config_home == Some(ConfigHome::Database);
 
-    let home = file.map(|file| ConfigHome::of(|key| file.conf.get(key)));
-    facts.database.used =
-        home.ok().or(env.as_ref().ok().map(KongEnv::home)) == Some(ConfigHome::Database);
-
-    let reader = plugins::reader(tree.as_ref(), &cli.identity, &facts, env.as_ref().ok());
-    if let (Ok(file), true) = (file, runnable) {
+    let worker_user = plugins::find_worker_user(tree.as_ref(), &cli.identity, &facts, env);
+    if let Ok(file) = file
+        && is_runnable
+    {
         let trials = trials::Trials {
-            place,
+            location,
             cli: &cli,
             file,
-            env: env.as_ref().ok(),
+            env,
             progress,
         };
         trials.run(&mut facts).await;
     }
 
     progress("the plugins' files");
-    facts.servers = servers::look(&facts, env.as_ref().ok(), tree.as_ref()).await;
-    plugins::look(&mut facts, &place.bin, &reader);
-    lost::look(&mut facts);
+    facts.servers = servers::gather(&facts, env, tree.as_ref()).await;
+    plugins::gather(&mut facts, &location.bin, &worker_user);
+    lost::gather(&mut facts);
 
-    if let (Ok(env), Some(_)) = (&env, facts.root()) {
-        facts.api.uses = uses(place, env, &facts).await;
+    if let Some(env) = env
+        && facts.root().is_some()
+    {
+        facts.api.uses = find_uses(location, env, &facts).await;
     }
     facts
+}
+
+fn read_logs(
+    facts: &mut Facts,
+    location: &KongLocation,
+    env: Option<&KongEnv>,
+    tree: Option<&ProcessTree>,
+) {
+    let mut logs = match env {
+        Some(env) => env.error_logs(&facts.prefix),
+        None => vec![facts.prefix.join("logs/error.log")],
+    };
+    logs.extend(location.surroundings.stderr_copy.clone());
+    facts.log = log::read(&logs);
+    if let (Some(env), Some(tree)) = (env, tree) {
+        facts.lua_errors = lua_errors::read(&logs, env, tree);
+        facts.crashes = lua_errors::read_crashes(&logs, tree.master.pid);
+    }
 }
 
 /// The configuration that the next reload loads.
@@ -137,23 +155,23 @@ pub(super) fn prepared_env(
 ) -> Result<KongEnv, Failure> {
     match (facts.dialect.prepared, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
-        // nginx reads the node's own file.
+        // This version of Kong prepares nothing: nginx reads the node's own file.
         (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect.clone()),
         (None, Err(error)) => Err(error.clone()),
     }
 }
 
-fn conf(
+fn describe_conf(
     settings: &Settings,
     env: Option<&KongEnv>,
-    place: &KongLocation,
+    location: &KongLocation,
     grammar: Grammar,
 ) -> Conf {
     let file = &settings.file;
     let others = env
-        .map(|env| others(&place.conf, &file.conf.to_map(), env, grammar))
+        .map(|env| find_better_matches(&location.conf, &file.conf.to_map(), env, grammar))
         .unwrap_or_default();
-    let younger = env.is_some_and(|env| file.modified > env.modified);
+    let is_newer_than_prepared = env.is_some_and(|env| file.modified > env.modified);
     let (lines, lua_path) = match grammar {
         Grammar::Conf(style) => {
             let written = file
@@ -174,7 +192,7 @@ fn conf(
     };
     Conf {
         lua_path,
-        younger,
+        is_newer_than_prepared,
         others,
         ..Conf::default()
     }
@@ -182,12 +200,12 @@ fn conf(
 }
 
 /// Whether the value in `.kong_env` can be compared with the file's. Listeners may differ in text but mean the same.
-fn comparable(key: &str) -> bool {
+fn is_comparable(key: &str) -> bool {
     !key.ends_with("_listen")
 }
 
 /// Normalizes switches, which Kong always renders as `true` and `false`.
-pub(crate) fn plain(value: &str) -> &str {
+pub(crate) fn normalize_switch(value: &str) -> &str {
     match value {
         "on" => "true",
         "off" => "false",
@@ -197,7 +215,7 @@ pub(crate) fn plain(value: &str) -> &str {
 
 /// Configuration files beside this one, and in Kong's default places, that match the running settings where this one
 /// does not.
-fn others(
+fn find_better_matches(
     path: &Path,
     values: &BTreeMap<String, String>,
     env: &KongEnv,
@@ -206,73 +224,86 @@ fn others(
     if matches!(grammar, Grammar::Yml(_)) {
         return Vec::new();
     }
-    let contradicts = |values: &BTreeMap<String, String>| {
-        let differs = |(key, value): &(&String, &String)| {
-            comparable(key)
-                && !value.is_empty()
-                && env
-                    .get(key)
-                    .is_some_and(|running| plain(running) != plain(value))
-        };
-        values
-            .iter()
-            .filter(differs)
-            .map(|(key, _)| key.clone())
-            .collect::<BTreeSet<_>>()
-    };
-    let mine = contradicts(values);
-    if mine.is_empty() {
+    let contradicted_keys = find_contradicted_keys(values, env);
+    if contradicted_keys.is_empty() {
         return Vec::new();
     }
 
-    let beside = path.parent().map(sorted_entries).unwrap_or_default();
-    let beside = beside
+    let siblings = path.parent().map(sorted_entries).unwrap_or_default();
+    let siblings = siblings
         .into_iter()
         .filter(|p| p.extension().is_some_and(|e| e == "conf"));
-    let mut found: Vec<PathBuf> = beside.chain(locate::usual_confs()).collect();
-    found.sort();
-    found.dedup();
-    let me = std::fs::canonicalize(path).ok();
-    found.retain(|other| {
+    let mut candidates: Vec<PathBuf> = siblings.chain(locate::usual_confs()).collect();
+    candidates.sort();
+    candidates.dedup();
+    let real_path = std::fs::canonicalize(path).ok();
+    candidates.retain(|other| {
         let Ok(file) = ConfFile::read(other, grammar) else {
             return false;
         };
-        let theirs = file.conf.to_map();
-        let explains = mine
-            .iter()
-            .any(|key| theirs.get(key).map(|value| plain(value)) == env.get(key).map(plain));
-        std::fs::canonicalize(other).ok() != me
+        let other_values = file.conf.to_map();
+        let explains_a_key = contradicted_keys.iter().any(|key| {
+            other_values.get(key).map(|value| normalize_switch(value))
+                == env.get(key).map(normalize_switch)
+        });
+        // Kong cannot have been prepared from a file that was written later.
+        std::fs::canonicalize(other).ok() != real_path
             && file.modified <= env.modified
-            && theirs.get("prefix").map(String::as_str) == env.get("prefix")
-            && contradicts(&theirs).is_empty()
-            && explains
+            && other_values.get("prefix").map(String::as_str) == env.get("prefix")
+            && find_contradicted_keys(&other_values, env).is_empty()
+            && explains_a_key
     });
-    found
+    candidates
 }
 
-fn prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
+/// Finds the keys of a file whose `values` differ from the prepared ones.
+fn find_contradicted_keys(values: &BTreeMap<String, String>, env: &KongEnv) -> BTreeSet<String> {
+    values
+        .iter()
+        .filter(|(key, value)| is_comparable(key) && !value.is_empty())
+        .filter(|(key, value)| {
+            env.get(key)
+                .is_some_and(|running| normalize_switch(running) != normalize_switch(value))
+        })
+        .map(|(key, _)| key.clone())
+        .collect()
+}
+
+fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
     let leaked = kong_env::stray_lua_path(&facts.prefix, env.lua_path());
-    let master = facts.processes.user;
-    let down = facts.processes.state == State::Down;
+    let master_user = facts.processes.user;
+    let is_down = facts.processes.state == State::Down;
     PreparedConf {
         names: env.plugins().unwrap_or_default(),
         lua_path: env.lua_path().to_owned(),
         owner: env.owner.0,
-        readable: down
-            || master == 0
-            || master == env.owner.0
+        readable: is_down
+            || master_user == 0
+            || master_user == env.owner.0
             || facts.dialect.prepared.is_none()
-            || plugins::may(master, READ, &KongEnv::path(&facts.prefix, &facts.dialect)),
+            || plugins::has_permission(
+                master_user,
+                READ,
+                &KongEnv::path(&facts.prefix, &facts.dialect),
+            ),
         leaked,
         refused: None,
     }
 }
 
-fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -> Processes {
+fn describe_processes(
+    prefix: &Path,
+    tree: Option<&ProcessTree>,
+    env: Option<&KongEnv>,
+) -> Processes {
     let pid = process::pid_file(prefix);
-    let stale = |(path, pid): (PathBuf, i32)| (path, pid, process::describe(pid));
+    let to_stale_file = |(path, pid)| StalePidFile {
+        path,
+        pid,
+        other_process: process::describe(pid),
+    };
     let Some(tree) = tree else {
-        let stale_pid = pid.map(stale);
+        let stale_pid = pid.map(to_stale_file);
         return Processes {
             stale_pid,
             orphans: process::orphans(prefix),
@@ -284,16 +315,18 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
     let prepared_at = env.map(|env| process::ticks_of(env.modified));
     Processes {
         state: if tree.stopped {
-            State::Held
+            State::Suspended
         } else {
             State::Running
         },
         master: tree.master.pid,
         user: tree.rights.user,
         serving: tree.serving().count(),
-        older_than_prepared: prepared_at
-            .is_some_and(|at| tree.serving().any(|worker| worker.started + 200 < at)),
-        youngest: tree
+        older_than_prepared: prepared_at.is_some_and(|at| {
+            tree.serving()
+                .any(|worker| worker.started + AGE_MARGIN_TICKS < at)
+        }),
+        youngest_worker_age: tree
             .serving()
             .map(|worker| age(worker.started))
             .min()
@@ -302,16 +335,18 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
             .draining()
             .map(|worker| (worker.pid, age(worker.started)))
             .collect(),
-        stale_pid: pid.filter(|(_, pid)| *pid != tree.master.pid).map(stale),
+        stale_pid: pid
+            .filter(|(_, pid)| *pid != tree.master.pid)
+            .map(to_stale_file),
         orphans: Vec::new(),
     }
 }
 
-fn why_closed(prefix: &Path, processes: &Processes, runs: bool) -> Option<String> {
-    let user = if runs {
-        processes.user
-    } else {
-        rustix::process::geteuid().as_raw()
+/// Finds why Kong's master cannot write to the prefix. If Kong is down, assumes this process's user.
+fn find_write_obstacle(prefix: &Path, processes: &Processes) -> Option<String> {
+    let user = match processes.state {
+        State::Running | State::Suspended => processes.user,
+        State::Down => rustix::process::geteuid().as_raw(),
     };
     let shown = prefix.display();
     let read_only = rustix::fs::statvfs(prefix)
@@ -320,7 +355,7 @@ fn why_closed(prefix: &Path, processes: &Processes, runs: bool) -> Option<String
         Some(format!(
             "{shown} is on a file system that is mounted read-only"
         ))
-    } else if prefix.is_dir() && !plugins::may(user, WRITE, prefix) {
+    } else if prefix.is_dir() && !plugins::has_permission(user, WRITE, prefix) {
         Some(format!(
             "Kong's master, which runs as user {user}, cannot write to {shown}"
         ))
@@ -329,12 +364,12 @@ fn why_closed(prefix: &Path, processes: &Processes, runs: bool) -> Option<String
     }
 }
 
-async fn api(place: &KongLocation, env: &KongEnv) -> Api {
+async fn query_apis(location: &KongLocation, env: &KongEnv) -> Api {
     let mut api = Api::default();
-    if let Some(admin) = place.admin_api(env) {
+    if let Some(admin) = location.admin_api(env) {
         api.root = Some(admin.root().await);
     }
-    if let Some(status) = AdminApi::status(env, &place.credentials, HTTP) {
+    if let Some(status) = AdminApi::status(env, &location.credentials, HTTP_TIMEOUT) {
         api.status_failure = status.check_certificates().await.err();
         api.readiness = status.readiness().await.ok();
     }
@@ -342,9 +377,13 @@ async fn api(place: &KongLocation, env: &KongEnv) -> Api {
 }
 
 /// What the configurations are attached to, for each plugin that is in use but not both loaded and listed.
-async fn uses(place: &KongLocation, env: &KongEnv, facts: &Facts) -> BTreeMap<String, Vec<String>> {
+async fn find_uses(
+    location: &KongLocation,
+    env: &KongEnv,
+    facts: &Facts,
+) -> BTreeMap<String, Vec<String>> {
     let mut uses = BTreeMap::new();
-    let Some(admin) = place.admin_api(env) else {
+    let Some(admin) = location.admin_api(env) else {
         return uses;
     };
     let listed = facts
@@ -355,16 +394,17 @@ async fn uses(place: &KongLocation, env: &KongEnv, facts: &Facts) -> BTreeMap<St
     for name in facts.in_use().into_iter().flatten() {
         if !(facts.is_loaded(name) && listed.contains(name))
             && let Ok(plugin) = PluginName::parse(name)
-            && let Ok(Ok(found)) = tokio::time::timeout(HTTP, admin.entities(&plugin)).await
+            && let Ok(Ok(entities)) =
+                tokio::time::timeout(HTTP_TIMEOUT, admin.entities(&plugin)).await
         {
-            let shown = found.into_iter().map(|e| {
-                if e.target.is_empty() {
-                    e.scope
+            let targets = entities.into_iter().map(|entity| {
+                if entity.target.is_empty() {
+                    entity.scope
                 } else {
-                    e.target
+                    entity.target
                 }
             });
-            uses.insert(name.clone(), shown.collect());
+            uses.insert(name.clone(), targets.collect());
         }
     }
     uses

@@ -52,11 +52,11 @@ pub struct Finding {
     /// The plugin, key or file it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    /// One sentence, lower case.
+    /// One sentence that begins in lower case.
     pub message: String,
     /// More facts, one sentence each.
     pub details: Vec<String>,
-    /// Kong's own words.
+    /// Kong's own error message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kong_says: Option<String>,
     /// The exact command or edit.
@@ -72,16 +72,19 @@ pub struct Finding {
     pub repair: Option<Repair>,
 }
 
+/// A line of kong.conf by its number (from 1), with its new text. `None` deletes the line.
+pub type LineEdit = (usize, Option<String>);
+
 /// What `--fix` does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Repair {
-    /// Names into and out of the `plugins` directive.
+    /// Add names to the `plugins` setting, and remove others.
     List {
         add: Vec<String>,
         remove: Vec<String>,
     },
-    /// Replace lines of kong.conf, by number (from 1); `None` deletes the line.
-    Lines(Vec<(usize, Option<String>)>),
+    /// Replace or delete lines of kong.conf.
+    Lines(Vec<LineEdit>),
     /// Load kong.conf without editing it: prepare, reload, prove.
     Load,
     /// Make files readable, and directories readable and traversable, for all users.
@@ -92,13 +95,20 @@ pub enum Repair {
         user: u32,
     },
     RemoveFile(PathBuf),
+    /// Send SIGCONT to a suspended process.
     Continue(i32),
+    /// Send SIGTERM to these processes.
     End(Vec<i32>),
     /// Run `kong migrations up`; only with `--migrations`.
     Migrate,
 }
 
 impl Repair {
+    fn replace_line(number: usize, text: String) -> Self {
+        Self::Lines(vec![(number, Some(text))])
+    }
+
+    /// Whether the repair works only if Kong's settings are in a file.
     fn needs_file(&self) -> bool {
         self.loads() || *self == Self::Migrate
     }
@@ -154,6 +164,7 @@ impl Finding {
         self
     }
 
+    /// Quotes Kong's own error message.
     #[must_use]
     pub fn says(mut self, words: impl Into<String>) -> Self {
         self.kong_says = Some(words.into()).filter(|words: &String| !words.is_empty());
@@ -178,31 +189,41 @@ impl Finding {
         self
     }
 
-    /// `--fix` does it without asking.
+    /// Adds a repair that `--fix` does without asking.
     #[must_use]
     pub fn repair(mut self, repair: Repair) -> Self {
-        (self.repair, self.can_fix, self.asks) = (Some(repair), true, false);
+        self.repair = Some(repair);
+        self.can_fix = true;
+        self.asks = false;
         self
     }
 
-    /// `--fix` does it after asking, or with `--yes`.
+    /// Adds a repair that `--fix` does after asking, or with `--yes`.
     #[must_use]
-    pub fn repair_if_allowed(mut self, repair: Repair) -> Self {
-        (self.repair, self.can_fix, self.asks) = (Some(repair), true, true);
-        self
+    pub fn repair_with_consent(self, repair: Repair) -> Self {
+        Self {
+            asks: true,
+            ..self.repair(repair)
+        }
+    }
+
+    fn drop_repair(&mut self) {
+        self.repair = None;
+        self.can_fix = false;
+        self.asks = false;
     }
 }
 
 /// Finds everything that is wrong: root causes first, their consequences later.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let mut findings = causes::ordered(checks::all(facts));
+    let mut findings = causes::link_and_sort(checks::all(facts));
     if facts.conf_source != ConfSource::File {
         // No edit of a file changes a variable.
         for finding in findings
             .iter_mut()
             .filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file))
         {
-            (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
+            finding.drop_repair();
         }
     }
     if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {

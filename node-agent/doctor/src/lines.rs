@@ -1,4 +1,5 @@
-//! Reads kong.conf line by line as a person would, to compare that with what Kong reads.
+//! Reads kong.conf line by line as a person would, so that the checks can compare that with what Kong
+//! reads. For example, Kong cuts a value at any `#`, while a person sees no comment in `summer#26`.
 
 use kctl_conf_editor::kong_conf::names_meant;
 
@@ -16,7 +17,7 @@ pub struct Line {
     /// Whether a `#` ends the value.
     pub has_comment: bool,
     /// The value with its `#` escaped, if Kong would take a `#` inside it for the start of a comment.
-    pub uncut: Option<String>,
+    pub escaped_value: Option<String>,
 }
 
 impl Line {
@@ -25,9 +26,9 @@ impl Line {
     }
 
     /// The whole value, if it has a `#` that is not meant as a comment.
-    pub fn meant(&self) -> Option<String> {
+    pub fn intended_value(&self) -> Option<String> {
         Some(
-            without_comment(self.uncut.as_ref()?)
+            without_comment(self.escaped_value.as_ref()?)
                 .trim()
                 .replace("\\#", "#"),
         )
@@ -39,12 +40,13 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
     let text = String::from_utf8_lossy(text);
     let mut lines = Vec::new();
     let mut section = None;
-    let mut continued = false;
+    let mut ends_with_backslash = false;
 
     for (index, raw) in text.lines().enumerate() {
         let line = raw.trim();
-        let goes_on = std::mem::replace(&mut continued, line.ends_with('\\'));
-        if goes_on || line.is_empty() || line.starts_with(['#', ';']) {
+        let is_continuation = ends_with_backslash;
+        ends_with_backslash = line.ends_with('\\');
+        if is_continuation || line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
 
@@ -62,8 +64,8 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
                 .chars()
                 .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' })
                 .collect();
-            let uncut = uncut(&key, value.trim());
-            let has_comment = hashes(value).next().is_some();
+            let escaped_value = escape_hashes(&key, value.trim());
+            let has_comment = unescaped_hashes(value).next().is_some();
             let value = without_comment(value).trim().to_owned();
             lines.push(Line {
                 number,
@@ -71,7 +73,7 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
                 key,
                 value,
                 has_comment,
-                uncut,
+                escaped_value,
             });
         }
     }
@@ -79,11 +81,13 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
 }
 
 fn without_comment(value: &str) -> &str {
-    hashes(value).next().map_or(value, |at| &value[..at])
+    unescaped_hashes(value)
+        .next()
+        .map_or(value, |at| &value[..at])
 }
 
 /// Positions of each `#` without a backslash before it.
-fn hashes(value: &str) -> impl Iterator<Item = usize> {
+fn unescaped_hashes(value: &str) -> impl Iterator<Item = usize> {
     value
         .match_indices('#')
         .map(|(at, _)| at)
@@ -92,25 +96,27 @@ fn hashes(value: &str) -> impl Iterator<Item = usize> {
 
 /// Whether the value of a key must not be shown.
 pub fn is_secret(key: &str) -> bool {
-    let is_named = ["password", "secret", "token", "passphrase"]
+    let has_secret_name = ["password", "secret", "token", "passphrase"]
         .iter()
         .any(|word| key.contains(word));
     // The URL of a proxy may contain a password.
-    (is_named && !key.ends_with("server_tokens")) || key == "proxy_server"
+    (has_secret_name && !key.ends_with("server_tokens")) || key == "proxy_server"
 }
 
-/// The value with a backslash before each `#` that its writer did not mean as the start of a comment.
-fn uncut(key: &str, value: &str) -> Option<String> {
-    let (meant, comment) = quoted(value).unwrap_or_else(|| {
-        let comment = hashes(value).find(|at| starts_comment(key, &value[..*at], &value[at + 1..]));
+/// Puts a backslash before each `#` that the value's writer did not mean as the start of a comment.
+/// `None` if there is no such `#`.
+fn escape_hashes(key: &str, value: &str) -> Option<String> {
+    let (meant, comment) = split_quoted(value).unwrap_or_else(|| {
+        let comment =
+            unescaped_hashes(value).find(|at| starts_comment(key, &value[..*at], &value[at + 1..]));
         value.split_at(comment.unwrap_or(value.len()))
     });
-    hashes(meant).next()?;
-    Some(meant.replace("\\#", "#").replace('#', "\\#") + comment)
+    let needs_escape = unescaped_hashes(meant).next().is_some();
+    needs_escape.then(|| meant.replace("\\#", "#").replace('#', "\\#") + comment)
 }
 
 /// The text inside quotation marks, and the comment after them.
-fn quoted(value: &str) -> Option<(&str, &str)> {
+fn split_quoted(value: &str) -> Option<(&str, &str)> {
     let (inner, rest) = ['"', '\'']
         .iter()
         .find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote))?;
@@ -134,8 +140,8 @@ mod tests {
 
     #[test]
     fn hash_inside_a_value_is_escaped() {
-        let read = |line: &str| scan(line.as_bytes()).remove(0).uncut;
-        for (line, uncut) in [
+        let read = |line: &str| scan(line.as_bytes()).remove(0).escaped_value;
+        for (line, escaped_value) in [
             ("pg_password = summer#26", Some("summer\\#26")),
             ("pg_password = summer#", Some("summer\\#")),
             ("pg_password = #summer", Some("\\#summer")),
@@ -167,7 +173,7 @@ mod tests {
             ("log_level = notice# or debug", None),
             ("log_level = #notice", None),
         ] {
-            assert_eq!(read(line).as_deref(), uncut, "{line}");
+            assert_eq!(read(line).as_deref(), escaped_value, "{line}");
         }
     }
 
@@ -177,12 +183,12 @@ mod tests {
             b"# c\nplugins = bundled, foo # two\nlua-package-path=a\\\n  b = c\n[x]\nplugins = \"bar\"\n";
         let lines: Vec<_> = scan(text)
             .into_iter()
-            .map(|l| {
+            .map(|line| {
                 (
-                    l.number,
-                    l.section.unwrap_or_default(),
-                    l.key.clone(),
-                    l.value,
+                    line.number,
+                    line.section.unwrap_or_default(),
+                    line.key.clone(),
+                    line.value,
                 )
             })
             .collect();
@@ -192,7 +198,9 @@ mod tests {
             (5, "x", "", ""),
             (6, "x", "plugins", "\"bar\""),
         ];
-        let expected = expected.map(|(n, s, k, v)| (n, s.to_owned(), k.to_owned(), v.to_owned()));
+        let expected = expected.map(|(number, section, key, value)| {
+            (number, section.to_owned(), key.to_owned(), value.to_owned())
+        });
         assert_eq!(lines, expected);
         assert_eq!(scan(text)[3].names(), ["bar"]);
     }

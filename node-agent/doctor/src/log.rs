@@ -8,28 +8,32 @@ use kctl_node_agent::gateway::logs::error_log::{self, LoggedError};
 use super::facts::LogMessages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
-pub(super) const TAIL: u64 = 4 << 20;
+pub(super) const TAIL_BYTES: u64 = 4 << 20;
 
 /// Merges the messages of all log files.
 pub fn read(paths: &[PathBuf]) -> LogMessages {
-    let mut all = LogMessages::default();
-    for words in paths.iter().map(|path| of(&error_log::tail(path, TAIL).0)) {
-        all.refused = all.refused.or(words.refused);
-        all.emergency = all.emergency.or(words.emergency);
-        all.worker_init = all.worker_init.or(words.worker_init);
-        all.stale = all.stale.or(words.stale);
-        all.runtime = all.runtime.or(words.runtime);
+    let mut merged = LogMessages::default();
+    for messages in paths
+        .iter()
+        .map(|path| parse(&error_log::tail(path, TAIL_BYTES).0))
+    {
+        merged.refused = merged.refused.or(messages.refused);
+        merged.emergency = merged.emergency.or(messages.emergency);
+        merged.worker_init = merged.worker_init.or(messages.worker_init);
+        merged.stale = merged.stale.or(messages.stale);
+        merged.runtime = merged.runtime.or(messages.runtime);
     }
-    all
+    merged
 }
 
 /// Reads the log in order; each successful load discards the messages before it.
-fn of(text: &str) -> LogMessages {
-    let mut said = LogMessages::default();
+fn parse(text: &str) -> LogMessages {
+    let mut messages = LogMessages::default();
     let entries = entry::entries(text);
-    // `kong` commands that test a configuration write to the same file. Only messages of the master are about a reload.
-    let mut reloading = None;
-    let told = entries.iter().any(|entry| entry.level == Level::Notice);
+    // `kong` commands that test a configuration write to the same file. Only messages of the master are
+    // about a reload, and only a log at the level `notice` tells which process that is.
+    let mut reloading_pid = None;
+    let has_notices = entries.iter().any(|entry| entry.level == Level::Notice);
     // Workers of an earlier configuration log its errors until they end.
     let workers = newest_workers(&entries);
 
@@ -37,52 +41,57 @@ fn of(text: &str) -> LogMessages {
         let is_of_old_worker = !workers.is_empty() && !workers.contains(&entry.pid);
 
         if error_log::starts_workers(entry) {
-            said = LogMessages::default();
+            messages = LogMessages::default();
         } else if entry.of_process() == Some("reconfiguring") {
-            (said.refused, said.emergency) = (None, None);
-            reloading = Some(entry.pid);
+            messages.refused = None;
+            messages.emergency = None;
+            reloading_pid = Some(entry.pid);
         } else if !is_of_old_worker && let Some(why) = error_log::stale_iterator(entry) {
-            said.stale = Some(why);
+            messages.stale = Some(why);
         } else {
             match error_log::finding(entry) {
-                Some(LoggedError::InitFailed(words)) => said.refused = Some(words),
-                Some(LoggedError::Emergency(_)) if told && Some(entry.pid) != reloading => {}
+                Some(LoggedError::InitFailed(error)) => messages.refused = Some(error),
+                Some(LoggedError::Emergency(_))
+                    if has_notices && Some(entry.pid) != reloading_pid => {}
                 // nginx retries the bind several times; keep the first message.
-                Some(LoggedError::Emergency(words)) if words.contains("still could not bind") => {
-                    said.emergency.get_or_insert(words);
+                Some(LoggedError::Emergency(error)) if error.contains("still could not bind") => {
+                    messages.emergency.get_or_insert(error);
                 }
-                Some(LoggedError::Emergency(words)) => said.emergency = Some(words),
+                Some(LoggedError::Emergency(error)) => messages.emergency = Some(error),
                 Some(_) if is_of_old_worker => {}
-                Some(LoggedError::WorkerInit(words) | LoggedError::Unsafe(words)) => {
-                    said.worker_init.get_or_insert(words);
+                Some(LoggedError::WorkerInit(error) | LoggedError::Unsafe(error)) => {
+                    messages.worker_init.get_or_insert(error);
                 }
-                Some(LoggedError::Runtime(words)) if !words.contains("loop or previous error") => {
-                    said.runtime = Some(words);
+                // Lua repeats that phrase for a module that has failed before, without the cause.
+                Some(LoggedError::Runtime(error)) if !error.contains("loop or previous error") => {
+                    messages.runtime = Some(error);
                 }
                 Some(LoggedError::Runtime(_)) | None => {}
             }
         }
     }
-    said
+    messages
 }
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.
 fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
-    let loaded = entries
+    let last_load = entries
         .iter()
         .rposition(error_log::starts_workers)
         .unwrap_or(entries.len());
-    // `start worker process 7`, and the same about the privileged agent.
-    let started = |entry: &Entry<'_>| {
-        entry
-            .of_process()?
-            .strip_prefix("start ")?
-            .split_once(" process ")?
-            .1
-            .parse()
-            .ok()
-    };
-    entries[loaded..].iter().filter_map(started).collect()
+    entries[last_load..]
+        .iter()
+        .filter_map(started_pid)
+        .collect()
+}
+
+/// Parses `start worker process 7`, and the same about the privileged agent.
+fn started_pid(entry: &Entry<'_>) -> Option<i32> {
+    let (_, pid) = entry
+        .of_process()?
+        .strip_prefix("start ")?
+        .split_once(" process ")?;
+    pid.parse().ok()
 }
 
 #[cfg(test)]
@@ -102,26 +111,30 @@ mod tests {
     fn messages_before_the_last_successful_load_are_ignored() {
         let refused =
             Some("error building initial plugins: x plugin is in use but not enabled".to_owned());
-        assert_eq!(of(&format!("{STARTED}{HUP}{REFUSED}")).refused, refused);
+        assert_eq!(parse(&format!("{STARTED}{HUP}{REFUSED}")).refused, refused);
         assert_eq!(
-            of(&format!("{HUP}{REFUSED}{HUP}{STARTED}")),
+            parse(&format!("{HUP}{REFUSED}{HUP}{STARTED}")),
             LogMessages::default()
         );
+
+        // An emergency counts only if the reloading master has logged it.
         let emerg = "2026/11/21 00:31:54 [emerg] 1#0: bind() to 127.0.0.1:80 failed\n";
-        assert!(of(&format!("{STARTED}{HUP}{emerg}")).emergency.is_some());
+        assert!(parse(&format!("{STARTED}{HUP}{emerg}")).emergency.is_some());
         assert!(
-            of(&format!("{STARTED}{HUP}{}", emerg.replace(" 1#0", " 9#0")))
+            parse(&format!("{STARTED}{HUP}{}", emerg.replace(" 1#0", " 9#0")))
                 .emergency
                 .is_none()
         );
-        let words = of(&format!("{STARTED}{STALE}{HUP}{REFUSED}"));
+
+        // A rejected reload keeps earlier messages, and a successful one clears them.
+        let messages = parse(&format!("{STARTED}{STALE}{HUP}{REFUSED}"));
         assert_eq!(
-            words.stale.as_deref(),
+            messages.stale.as_deref(),
             Some("x plugin is in use but not enabled")
         );
-        assert_eq!(words.refused, refused);
+        assert_eq!(messages.refused, refused);
         assert_eq!(
-            of(&format!("{STARTED}{STALE}{HUP}{STARTED}")),
+            parse(&format!("{STARTED}{STALE}{HUP}{STARTED}")),
             LogMessages::default()
         );
     }
@@ -136,22 +149,22 @@ mod tests {
             let request = format!(
                 "2026/11/21 00:32:00 [warn] 2#0: *9 buffered, client: ::1, referrer: \"{sent}\"\n"
             );
-            assert_eq!(of(&format!("{log}{request}")), of(&log), "{sent}");
+            assert_eq!(parse(&format!("{log}{request}")), parse(&log), "{sent}");
         }
     }
 
     #[test]
     fn errors_of_replaced_workers_are_ignored() {
         let failed = "2026/11/21 00:31:59 [crit] 2#0: *1 [lua] init.lua:987: init_worker(): worker initialization error: boom\n";
-        assert!(of(&format!("{STARTED}{failed}")).worker_init.is_some());
+        assert!(parse(&format!("{STARTED}{failed}")).worker_init.is_some());
         assert!(
-            of(failed).worker_init.is_some(),
+            parse(failed).worker_init.is_some(),
             "the log does not name the workers"
         );
 
         let others = STARTED.replace("process 2", "process 3");
         assert_eq!(
-            of(&format!("{STARTED}{HUP}{others}{failed}{STALE}")),
+            parse(&format!("{STARTED}{HUP}{others}{failed}{STALE}")),
             LogMessages::default()
         );
     }

@@ -1,4 +1,7 @@
-//! Finds where the running settings come from if they differ from kong.conf.
+//! Infers where Kong's prepared settings come from if they differ from kong.conf.
+//!
+//! Kong does not record that. The evidence is which keys differ, which variables are visible, which
+//! file is newer, and whether another file fits better.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
@@ -9,14 +12,14 @@ use kctl_node_agent::gateway::conf::effective::variable;
 use super::facts::Facts;
 
 /// If at least so many settings differ from the file, Kong was started with another file.
-const MANY: usize = 3;
+const OTHER_FILE_THRESHOLD: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// kong.conf explains everything.
     Conf,
     /// kong.conf was edited after Kong read it.
-    Unloaded,
+    EditedConf,
     /// Environment variables where Kong was started.
     Environment,
     /// Another file; `None` if it is unknown which.
@@ -36,17 +39,16 @@ pub struct Difference {
 
 impl Difference {
     pub fn keys(&self) -> Vec<String> {
-        let ours = [
-            ("plugins", self.plugins),
-            ("lua_package_path", self.lua_path),
-        ];
-        let ours = ours
-            .into_iter()
-            .filter(|(_, differs)| *differs)
-            .map(|(key, _)| key.to_owned());
-        ours.chain(self.contradicted.iter().cloned())
-            .chain(self.added.iter().cloned())
-            .collect()
+        let mut keys = Vec::new();
+        if self.plugins {
+            keys.push("plugins".to_owned());
+        }
+        if self.lua_path {
+            keys.push("lua_package_path".to_owned());
+        }
+        keys.extend(self.contradicted.iter().cloned());
+        keys.extend(self.added.iter().cloned());
+        keys
     }
 }
 
@@ -56,7 +58,7 @@ pub fn difference(facts: &Facts) -> Difference {
     };
     let differing = facts
         .rendered()
-        .map(|r| r.differing.clone())
+        .map(|rendered| rendered.differing.clone())
         .unwrap_or_default();
     let expanded = |names: &[String]| facts.dialect.expanded(names);
     let (contradicted, added) = differing
@@ -75,13 +77,14 @@ pub fn origin(facts: &Facts) -> Origin {
     let Some(conf) = facts.conf() else {
         return Origin::Conf;
     };
-    let elsewhere = conf.values.get("prefix").is_some_and(|prefix| {
+    let names_other_prefix = conf.values.get("prefix").is_some_and(|prefix| {
         let written = PathBuf::from(prefix);
         written != facts.prefix && facts.prepared().is_some() && !facts.prefix.ends_with(&written)
     });
-    if elsewhere {
+    if names_other_prefix {
         return Origin::OtherConf(conf.others.first().cloned());
     }
+
     let keys = difference.keys();
     if keys.is_empty() {
         return Origin::Conf;
@@ -92,17 +95,20 @@ pub fn origin(facts: &Facts) -> Origin {
     {
         return Origin::Environment;
     }
-    let many = difference.contradicted.len() >= MANY;
-    let other = conf.others.first().cloned();
-    if conf.younger {
-        return if many && other.is_some() {
-            Origin::OtherConf(other)
+
+    let has_many_differences = difference.contradicted.len() >= OTHER_FILE_THRESHOLD;
+    let better_match = conf.others.first().cloned();
+    // A later edit explains the difference, unless the evidence for another file is strong.
+    if conf.is_newer_than_prepared {
+        return if has_many_differences && better_match.is_some() {
+            Origin::OtherConf(better_match)
         } else {
-            Origin::Unloaded
+            Origin::EditedConf
         };
     }
-    if other.is_some() || many {
-        Origin::OtherConf(other)
+    // Kong has read the file as it is. A few other values then come from unseen variables.
+    if better_match.is_some() || has_many_differences {
+        Origin::OtherConf(better_match)
     } else {
         Origin::Environment
     }
@@ -112,7 +118,7 @@ pub fn origin(facts: &Facts) -> Origin {
 pub fn lua_path(facts: &Facts) -> &str {
     let conf = facts.conf().map(|conf| &conf.lua_path);
     let prepared = facts.prepared().map(|prepared| &prepared.lua_path);
-    let path = if is_set_outside(facts) {
+    let path = if is_lua_path_from_environment(facts) {
         prepared
     } else {
         conf.or(prepared)
@@ -120,19 +126,19 @@ pub fn lua_path(facts: &Facts) -> &str {
     path.map_or("", String::as_str)
 }
 
-/// The Lua path comes from the environment that starts Kong.
-pub fn is_set_outside(facts: &Facts) -> bool {
+/// Whether the Lua path comes from the environment that starts Kong.
+pub fn is_lua_path_from_environment(facts: &Facts) -> bool {
     difference(facts).lua_path && origin(facts) == Origin::Environment
 }
 
 /// Keys whose values come from the environment that starts Kong and must be passed to Kong's commands. Settings that
 /// Kong rejects are left out.
-pub fn from_outside(facts: &Facts) -> BTreeSet<String> {
+pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
     let difference = difference(facts);
     let mut keys: BTreeSet<String> = match origin(facts) {
         Origin::Conf | Origin::OtherConf(_) => BTreeSet::new(),
         // What the file sets was edited; the rest came from outside.
-        Origin::Unloaded => difference.added,
+        Origin::EditedConf => difference.added,
         Origin::Environment => difference.keys().into_iter().collect(),
     };
     if facts

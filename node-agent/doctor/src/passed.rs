@@ -1,128 +1,156 @@
-//! Lists the checks that passed.
+//! Lists the checks that passed, for the doctor's output. A check has passed if its facts could be
+//! gathered, and no finding has one of its codes.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_node_agent::gateway::admin_api::Readiness;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 
-use super::causes::{CONF, DATABASE};
-use super::facts::{ConfSource, State};
+use super::causes::{CONF_LINES, DATABASE};
+use super::facts::ConfSource;
 use super::{Facts, Finding};
 
+/// Kong reads a value of kong.conf differently than it was meant, or the doctor cannot tell.
+const CONF_VALUES: &[Code] = &[
+    Code::CONF_VALUE_CUT,
+    Code::LUA_PATH_MISWRITTEN,
+    Code::UNMANAGED_VALUE,
+];
+/// Kong does not run with the settings of kong.conf.
+const NOT_IN_EFFECT: &[Code] = &[
+    Code::WRONG_CONF,
+    Code::ENV_OVERRIDES_CONF,
+    Code::CONF_NOT_IN_EFFECT,
+    Code::CONF_NOT_PREPARED,
+    Code::PREPARED_NOT_RELOADED,
+    Code::LUA_PATH_LEAKED,
+    Code::NGINX_DIRECTIVE_INVALID,
+];
+const PLUGIN_FILES: &[Code] = &[
+    Code::FILE_IS_FOLDER,
+    Code::LINK_DANGLING,
+    Code::NO_HANDLER,
+    Code::NO_SCHEMA,
+    Code::OLD_STYLE_PLUGIN,
+    Code::PLUGIN_ELSEWHERE,
+    Code::PLUGIN_MISNAMED,
+    Code::FILES_CHANGED,
+    Code::FILES_SHADOWED,
+    Code::FILES_UNREADABLE,
+];
+const WORKERS: &[Code] = &[
+    Code::RELOAD_NOT_TAKEN,
+    Code::INIT_WORKER_FAILED,
+    Code::OLD_WORKERS,
+    Code::ORPHAN_WORKERS,
+];
+
 /// One sentence for each check that passed.
+// RENAME: list_passed_checks
 pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
-    let none = |codes: &[Code]| !findings.iter().any(|finding| codes.contains(&finding.code));
-    let mut passed = Vec::new();
-    let mut say = |is: bool, sentence: String| passed.extend(is.then_some(sentence));
+    let mut sentences = describe_configuration(facts, findings);
+    sentences.extend(describe_plugins(facts, findings));
+    sentences.extend(describe_runtime(facts, findings));
+    sentences
+}
 
+fn has_none(findings: &[Finding], codes: &[Code]) -> bool {
+    !findings.iter().any(|finding| codes.contains(&finding.code))
+}
+
+fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+    let mut sentences = Vec::new();
     if let Some(Ok(version)) = &facts.version {
-        say(true, format!("Kong's executable works (version {version})"));
+        sentences.push(format!("Kong's executable works (version {version})"));
     }
 
-    let conf = facts.conf_name();
-    let read = facts.rendered().is_some()
-        && facts.conf_source != ConfSource::Environment
-        && none(CONF)
-        && none(&[
-            Code::CONF_VALUE_CUT,
-            Code::LUA_PATH_MISWRITTEN,
-            Code::UNMANAGED_VALUE,
-        ]);
-    say(read, format!("Kong reads all of {conf} as intended"));
+    let has_rendered_file =
+        facts.rendered().is_some() && facts.conf_source != ConfSource::Environment;
+    if has_rendered_file && has_none(findings, CONF_LINES) && has_none(findings, CONF_VALUES) {
+        let conf = facts.conf_name();
+        sentences.push(format!("Kong reads all of {conf} as intended"));
+    }
 
-    let effect = [
-        Code::WRONG_CONF,
-        Code::ENV_OVERRIDES_CONF,
-        Code::CONF_NOT_IN_EFFECT,
-        Code::CONF_NOT_PREPARED,
-        Code::PREPARED_NOT_RELOADED,
-        Code::LUA_PATH_LEAKED,
-        Code::NGINX_DIRECTIVE_INVALID,
-    ];
-    say(
-        facts.prepared().is_some() && facts.conf().is_some() && none(&effect),
-        "the prepared configuration matches the file".into(),
-    );
+    if facts.prepared().is_some() && facts.conf().is_some() && has_none(findings, NOT_IN_EFFECT) {
+        sentences.push("the prepared configuration matches the file".into());
+    }
+    sentences
+}
 
-    if let (Some(refused), Some(conf)) = (&facts.refused, facts.conf()) {
+fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    let has_loaded = facts.refused.as_ref().is_some_and(Vec::is_empty) && facts.untested.is_none();
+    if let Some(conf) = facts.conf()
+        && has_loaded
+        && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])
+    {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();
-        say(
-            refused.is_empty()
-                && facts.untested.is_none()
-                && none(&[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF]),
-            format!(
-                "the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"
-            ),
-        );
+        sentences.push(format!(
+            "the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"
+        ));
     }
-    say(
-        facts.in_use().is_some() && none(&[Code::IN_USE_NOT_ENABLED, Code::STALE_ITERATOR]),
-        "all plugins in use are enabled".into(),
-    );
 
-    let files = [
-        Code::FILE_IS_FOLDER,
-        Code::LINK_DANGLING,
-        Code::NO_HANDLER,
-        Code::NO_SCHEMA,
-        Code::OLD_STYLE_PLUGIN,
-        Code::PLUGIN_ELSEWHERE,
-        Code::PLUGIN_MISNAMED,
-        Code::FILES_CHANGED,
-        Code::FILES_SHADOWED,
-        Code::FILES_UNREADABLE,
-    ];
-    say(
-        !facts.plugins.is_empty()
-            && facts.plugins.values().all(|f| !f.handlers.is_empty())
-            && none(&files),
-        "all plugin files exist exactly once, and Kong's workers can read them".into(),
-    );
+    if facts.in_use().is_some()
+        && has_none(findings, &[Code::IN_USE_NOT_ENABLED, Code::STALE_ITERATOR])
+    {
+        sentences.push("all plugins in use are enabled".into());
+    }
 
-    let external = facts
-        .servers
+    let has_all_handlers = facts
         .plugins
-        .iter()
-        .map(String::as_str)
-        .collect::<Vec<_>>()
-        .join(", ");
-    say(
-        !external.is_empty()
-            && facts.is_running()
-            && none(&[Code::PLUGIN_SERVER_MISSING, Code::PLUGIN_SERVER_DOWN]),
-        format!("no plugin server is down (external plugins: {external})"),
-    );
+        .values()
+        .all(|files| !files.handlers.is_empty());
+    if !facts.plugins.is_empty() && has_all_handlers && has_none(findings, PLUGIN_FILES) {
+        sentences
+            .push("all plugin files exist exactly once, and Kong's workers can read them".into());
+    }
 
-    say(
-        facts.database.used
-            && none(DATABASE)
-            && none(&[Code::MIGRATIONS_PENDING, Code::MIGRATIONS_UNFINISHED])
-            && facts.refused.is_some(),
-        "the database answers and has all migrations".into(),
-    );
+    let external = Vec::from_iter(facts.servers.plugins.iter().cloned()).join(", ");
+    if !external.is_empty()
+        && facts.is_running()
+        && has_none(
+            findings,
+            &[Code::PLUGIN_SERVER_MISSING, Code::PLUGIN_SERVER_DOWN],
+        )
+    {
+        sentences.push(format!(
+            "no plugin server is down (external plugins: {external})"
+        ));
+    }
+    sentences
+}
 
-    let processes = &facts.processes;
-    let sound = processes.state == State::Running
-        && processes.serving > 0
-        && none(&[
-            Code::RELOAD_NOT_TAKEN,
-            Code::INIT_WORKER_FAILED,
-            Code::OLD_WORKERS,
-            Code::ORPHAN_WORKERS,
-        ]);
-    say(
-        sound,
-        format!(
+fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    // The database is checked right before the scratch Kong runs.
+    let was_database_checked = facts.database.used && facts.refused.is_some();
+    if was_database_checked
+        && has_none(findings, DATABASE)
+        && has_none(
+            findings,
+            &[Code::MIGRATIONS_PENDING, Code::MIGRATIONS_UNFINISHED],
+        )
+    {
+        sentences.push("the database answers and has all migrations".into());
+    }
+
+    let workers = facts.processes.serving;
+    if facts.is_running() && workers > 0 && has_none(findings, WORKERS) {
+        sentences.push(format!(
             "Kong runs with {} of one configuration",
-            plural::count(processes.serving, "worker")
-        ),
-    );
-    say(facts.root().is_some(), "the Admin API answers".into());
-    say(
-        facts.api.readiness == Some(Readiness::Ready),
-        "Kong reports that it is ready".into(),
-    );
-    let empty = matches!(&facts.api.readiness, Some(Readiness::NotReady(why)) if why.contains("no configuration"));
-    say(empty, "Kong waits for its first configuration".into());
-    passed
+            plural::count(workers, "worker")
+        ));
+    }
+
+    if facts.root().is_some() {
+        sentences.push("the Admin API answers".into());
+    }
+    match &facts.api.readiness {
+        Some(Readiness::Ready) => sentences.push("Kong reports that it is ready".into()),
+        Some(Readiness::NotReady(why)) if why.contains("no configuration") => {
+            sentences.push("Kong waits for its first configuration".into());
+        }
+        _ => {}
+    }
+    sentences
 }

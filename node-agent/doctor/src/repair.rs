@@ -1,6 +1,10 @@
 //! Carries out the repairs of findings, with the agent's own code for editing, preparing, reloading and proving.
 //!
-//! A new kong.conf must first load in a scratch Kong. If the real Kong then rejects it, the previous file is restored.
+//! 1. Fix permissions, pid files and processes.
+//! 2. Run migrations, if the user permits that.
+//! 3. Make all edits of kong.conf in memory, and test the result in a scratch Kong.
+//! 4. Write the file and reload. If the real Kong rejects it, restore the previous file.
+//!
 //! Repairs delete nothing but a stale pid file, change no entities and start no Kong.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -28,16 +32,19 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
-use super::gather::{KongLocation, boot, prepared_env, remove_plugin};
-use super::origin::from_outside;
-use super::{Facts, Finding, Repair, checks, lines};
+use super::gather::{KongLocation, boot_scratch_kong, prepared_env, remove_plugin};
+use super::origin::keys_from_environment;
+use super::{Facts, Finding, LineEdit, Repair, checks, lines};
 
-const TURNOVER: Duration = Duration::from_secs(6);
-const POLL: Duration = Duration::from_millis(100);
-
-/// How many plugins may be left out, one after the other, because a corrected line lists them and they do not load.
-/// Also limits how many further mistakes are corrected that only appear after a correction.
-const MOST_LEFT_OUT: usize = 5;
+/// How long to wait for old workers after the reload.
+const OLD_WORKER_TIMEOUT: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Migrations may take so many times as long as another of Kong's commands.
+const MIGRATION_TIME_FACTOR: u32 = 5;
+/// How many plugins may be left out, because a corrected line lists them and they do not load.
+const MAX_LEFT_OUT: usize = 5;
+/// How many further mistakes are corrected that only appear after a correction.
+const MAX_FOLLOW_UP_CORRECTIONS: usize = 5;
 
 /// Carries out the repairs of `findings`; `migrate` permits the one that changes the database. Returns the errors of
 /// plugins that a repair had added to the list and that were left out again.
@@ -45,7 +52,7 @@ const MOST_LEFT_OUT: usize = 5;
 /// # Errors
 /// The first repair that failed; those before it are done.
 pub async fn repair(
-    place: &KongLocation,
+    location: &KongLocation,
     facts: &Facts,
     findings: &[Finding],
     migrate: bool,
@@ -53,37 +60,43 @@ pub async fn repair(
 ) -> Result<Vec<Failure>, Failure> {
     let repairs: Vec<&Repair> = findings.iter().filter_map(|f| f.repair.as_ref()).collect();
     for repair in &repairs {
-        at_once(repair)?;
+        apply_direct_repair(repair)?;
     }
     if !repairs.iter().any(|repair| repair.needs_file()) {
         return Ok(Vec::new());
     }
 
-    let shell = Repairer::new(place, facts)?;
+    let repairer = Repairer::new(location, facts)?;
     if migrate && repairs.contains(&&Repair::Migrate) {
         progress("kong migrations up");
-        shell.migrate().await?;
+        repairer.migrate().await?;
     }
     if !repairs.iter().any(|repair| repair.loads()) {
         return Ok(Vec::new());
     }
-    shell.kong().keeps_template().await?;
-    let mut edited = shell.edited(&repairs)?;
+
+    repairer.kong().keeps_template().await?;
+    let mut new_text = repairer.edit_conf(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
     let mut left_out = Vec::new();
-    while let Err(failure) = shell.test_load(&edited).await {
-        let less = (left_out.len() < MOST_LEFT_OUT)
-            .then(|| shell.without(&edited, &failure))
-            .flatten();
-        edited = less.ok_or_else(|| failure.clone())?;
+    while let Err(failure) = repairer.test_load(&new_text).await {
+        if left_out.len() >= MAX_LEFT_OUT {
+            return Err(failure);
+        }
+        let Some(shorter) = repairer.drop_new_missing_plugin(&new_text, &failure) else {
+            return Err(failure);
+        };
+        new_text = shorter;
         left_out.push(failure);
     }
+
     progress("loading kong.conf and proving it");
-    shell.load(&edited).await?;
+    repairer.load(&new_text).await?;
     Ok(left_out)
 }
 
-fn at_once(repair: &Repair) -> Result<(), Failure> {
+/// Carries out the part of a repair that needs neither kong.conf nor Kong.
+fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
     let failed = |path: &Path| {
         let path = path.display().to_string();
         move |error: std::io::Error| Failure::new(Code::REPAIR_FAILED, format!("{path}: {error}"))
@@ -139,37 +152,38 @@ fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
     }
 }
 
+/// Carries out the repairs that need kong.conf and Kong's commands.
 struct Repairer<'a> {
-    place: &'a KongLocation,
+    location: &'a KongLocation,
     facts: &'a Facts,
     file: ConfFile,
     cli: Cli,
     environment: Environment,
     lua_dir: PathBuf,
-    ours: ManagedLuaPath,
+    managed_path: ManagedLuaPath,
     /// A temporary state directory, because the Kong adapter needs one.
     state: tempfile::TempDir,
 }
 
 impl<'a> Repairer<'a> {
-    fn new(place: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
-        let file = ConfFile::read(&place.conf, facts.dialect.grammar)?;
-        let cli = place.cli(&facts.prefix);
-        cli.check_reads(&place.conf)?;
+    fn new(location: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
+        let file = ConfFile::read(&location.conf, facts.dialect.grammar)?;
+        let cli = location.cli(&facts.prefix);
+        cli.check_reads(&location.conf)?;
         file.check_open_to(|| cli.identity.clone())?;
         let env = prepared_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
         let environment = env
             .as_ref()
-            .map(|env| env.as_environment(&from_outside(facts)))
+            .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
         let lua_dir = lua_dir(&file.conf).unwrap_or_else(|| "/opt/kctl".into());
         Ok(Self {
-            place,
+            location,
             facts,
             cli,
             environment,
-            ours: ManagedLuaPath::new(&lua_dir),
+            managed_path: ManagedLuaPath::new(&lua_dir),
             lua_dir,
             state: tempfile::tempdir()
                 .map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
@@ -178,10 +192,10 @@ impl<'a> Repairer<'a> {
     }
 
     /// The file with the edits of all repairs.
-    fn edited(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
+    fn edit_conf(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
         let mut edits = Vec::new();
         let mut change = ConfChange {
-            link_dir: self.file.conf.link_dir(&self.ours),
+            link_dir: self.file.conf.link_dir(&self.managed_path),
             ..ConfChange::default()
         };
         for repair in repairs {
@@ -194,79 +208,92 @@ impl<'a> Repairer<'a> {
                 _ => {}
             }
         }
-        let text = self.settled(with_lines(&self.file.text, &edits), !edits.is_empty());
+        let mut text = apply_line_edits(&self.file.text, &edits);
+        if !edits.is_empty() {
+            text = self.correct_follow_up_mistakes(text);
+        }
+
         change.remove.retain(|name| !change.add.contains(name));
         // A line that takes effect again must not disable the bundled plugins.
-        let lists_own = |conf: &NodeConf| {
-            conf.plugins()
-                .map(|names| names.iter().any(|name| name == "bundled"))
-        };
-        let edited = NodeConf::parse(&text, self.facts.dialect.grammar)?;
-        if lists_own(&self.file.conf) == Ok(true) && lists_own(&edited) == Ok(false) {
+        let edited_conf = NodeConf::parse(&text, self.facts.dialect.grammar)?;
+        if lists_bundled(&self.file.conf) == Some(true)
+            && lists_bundled(&edited_conf) == Some(false)
+        {
             change.add.insert("bundled".into());
         }
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(text);
         }
-        edited.edit(&change, &self.ours)
+        edited_conf.edit(&change, &self.managed_path)
     }
 
     /// Corrects mistakes that only appear after a correction, such as quotation marks after a misspelt key. The file
     /// would not load with them. Mistakes that need consent stay.
-    fn settled(&self, mut text: Vec<u8>, corrected: bool) -> Vec<u8> {
-        for _ in 0..MOST_LEFT_OUT {
-            let (true, Some(conf)) = (corrected, self.facts.conf()) else {
+    fn correct_follow_up_mistakes(&self, mut text: Vec<u8>) -> Vec<u8> {
+        for _ in 0..MAX_FOLLOW_UP_CORRECTIONS {
+            let Some(edits) = self.find_automatic_edits(&text) else {
                 break;
             };
-            let Ok(read) = NodeConf::parse(&text, self.facts.dialect.grammar) else {
-                break;
-            };
-            let conf = conf.clone().with_text(&read, lines::scan(&text));
-            let facts = Facts {
-                conf: Some(Ok(conf)),
-                ..self.facts.clone()
-            };
-            let found = checks::conf::check(&facts);
-            let more = found
-                .iter()
-                .filter(|f| !f.asks)
-                .find_map(|f| match &f.repair {
-                    Some(Repair::Lines(edits)) => Some(edits),
-                    _ => None,
-                });
-            let Some(more) = more else { break };
-            text = with_lines(&text, more);
+            text = apply_line_edits(&text, &edits);
         }
         text
     }
 
+    /// Runs the checks of kong.conf on `text`. Returns the first repair of lines that needs no consent.
+    fn find_automatic_edits(&self, text: &[u8]) -> Option<Vec<LineEdit>> {
+        let parsed = NodeConf::parse(text, self.facts.dialect.grammar).ok()?;
+        let conf = self
+            .facts
+            .conf()?
+            .clone()
+            .with_text(&parsed, lines::scan(text));
+        let facts = Facts {
+            conf: Some(Ok(conf)),
+            ..self.facts.clone()
+        };
+        checks::conf::check(&facts)
+            .into_iter()
+            .find_map(|finding| match finding.repair {
+                Some(Repair::Lines(edits)) if !finding.asks => Some(edits),
+                _ => None,
+            })
+    }
+
     /// The file without the plugin that Kong rejects, if the node never had it and nothing uses it. Such a plugin comes
     /// from a line that Kong ignored until now.
-    fn without(&self, text: &[u8], failure: &Failure) -> Option<Vec<u8>> {
+    fn drop_new_missing_plugin(&self, text: &[u8], failure: &Failure) -> Option<Vec<u8>> {
         let name = subject(&failure.message)?;
         let conf = NodeConf::parse(text, self.facts.dialect.grammar).ok()?;
-        let had = |names: &[String]| names.contains(&name);
-        let new = conf.plugins().is_ok_and(|names| had(&names))
-            && !self.facts.conf().is_some_and(|conf| had(&conf.names))
-            && !self
+        let was_listed = self.facts.is_in_conf(&name)
+            || self
                 .facts
                 .prepared()
-                .is_some_and(|prepared| had(&prepared.names));
-        let unused = self
+                .is_some_and(|prepared| prepared.names.contains(&name));
+        let is_new = !was_listed && conf.plugins().is_ok_and(|names| names.contains(&name));
+        let is_unused = self
             .facts
             .in_use()
             .is_some_and(|used| !used.contains(&name));
-        if !(new && unused && failure.code == Code::NO_HANDLER) {
+        if !(is_new && is_unused && failure.code == Code::NO_HANDLER) {
             return None;
         }
-        remove_plugin(&conf, &name, &self.ours).ok()
+        remove_plugin(&conf, &name, &self.managed_path).ok()
     }
 
     async fn test_load(&self, text: &[u8]) -> Result<(), Failure> {
         if self.facts.dialect.trials == PreflightSupport::None {
             return Ok(());
         }
-        match boot(self.place, &self.cli, self.facts, &self.environment, text).await {
+        match boot_scratch_kong(
+            self.location,
+            &self.cli,
+            self.facts,
+            &self.environment,
+            text,
+        )
+        .await
+        {
+            // `init_worker` may need the database, which a scratch Kong does not have.
             Err(failure)
                 if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used =>
             {
@@ -278,15 +305,15 @@ impl<'a> Repairer<'a> {
 
     fn kong(&self) -> Kong {
         let config = KongConfig {
-            bin: self.place.bin.clone(),
-            conf: self.place.conf.clone(),
+            bin: self.location.bin.clone(),
+            conf: self.location.conf.clone(),
             prefix: self.facts.prefix.clone(),
-            nginx_conf: self.place.nginx_conf.clone(),
+            nginx_conf: self.location.nginx_conf.clone(),
             state_dir: self.state.path().to_path_buf(),
             lua_dir: self.lua_dir.clone(),
             preflight: Preflight::Boot,
             apply: Apply::default(),
-            credentials: self.place.credentials.clone(),
+            credentials: self.location.credentials.clone(),
             former_lua_dir: None,
             starts_kong: false,
             server_env: Default::default(),
@@ -294,16 +321,17 @@ impl<'a> Repairer<'a> {
         Kong::beside(
             config,
             Limits {
-                command: self.place.limit,
+                command: self.location.limit,
                 ..Limits::default()
             },
         )
     }
 
+    /// Writes `text` to kong.conf, and makes a running Kong load it.
     async fn load(&self, text: &[u8]) -> Result<(), Failure> {
-        let backups = backups()?;
+        let backup_dir = choose_backup_dir()?;
         if text != self.file.text {
-            self.file.replace_keeping(text, &backups)?;
+            self.file.replace_keeping(text, &backup_dir)?;
         }
 
         let kong = self.kong();
@@ -312,7 +340,7 @@ impl<'a> Repairer<'a> {
             return Ok(());
         }
         let Err(failure) = kong.load(&self.environment).await else {
-            self.turned_over().await;
+            self.wait_for_old_workers().await;
             return Ok(());
         };
 
@@ -320,47 +348,45 @@ impl<'a> Repairer<'a> {
             return Err(failure);
         }
 
-        let back = ConfFile::read(&self.place.conf, self.facts.dialect.grammar)
-            .and_then(|now| now.replace_keeping(&self.file.text, &backups));
-        let back = match back {
-            // After a failed restart no Kong runs.
-            Ok(()) if self.facts.dialect.takes == ReloadMethod::Restart => {
-                let link_dir = self.file.conf.link_dir(&self.ours);
-                kong.roll_back(
-                    &WantedPlugins {
-                        link_dir,
-                        ..WantedPlugins::default()
-                    },
-                    &|_| {},
-                )
-                .await
-            }
-            Ok(()) => kong.prepare_prefix(&self.environment).await,
-            Err(failure) => Err(failure),
-        };
-
-        let then = match back {
+        let outcome = match self.restore_conf(&kong, &backup_dir).await {
             Ok(()) => "the previous kong.conf was restored".to_owned(),
             Err(other) => format!(
                 "the previous kong.conf could not be restored ({other}); a copy is in {}",
-                backups.display()
+                backup_dir.display()
             ),
         };
         Err(Failure {
-            message: format!("{then}; the reload failed: {}", failure.message),
+            message: format!("{outcome}; the reload failed: {}", failure.message),
             ..failure
         })
     }
 
+    /// Restores the previous kong.conf after Kong has rejected the new one.
+    async fn restore_conf(&self, kong: &Kong, backup_dir: &Path) -> Result<(), Failure> {
+        let current = ConfFile::read(&self.location.conf, self.facts.dialect.grammar)?;
+        current.replace_keeping(&self.file.text, backup_dir)?;
+        match self.facts.dialect.takes {
+            ReloadMethod::Reload => kong.prepare_prefix(&self.environment).await,
+            // After a failed restart no Kong runs.
+            ReloadMethod::Restart => {
+                let previous = WantedPlugins {
+                    link_dir: self.file.conf.link_dir(&self.managed_path),
+                    ..WantedPlugins::default()
+                };
+                kong.roll_back(&previous, &|_| {}).await
+            }
+        }
+    }
+
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    async fn turned_over(&self) {
-        let deadline = tokio::time::Instant::now() + TURNOVER;
-        let lingers = || {
+    async fn wait_for_old_workers(&self) {
+        let deadline = tokio::time::Instant::now() + OLD_WORKER_TIMEOUT;
+        let has_old_workers = || {
             ProcessTree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some())
         };
-        while lingers() && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(POLL).await;
+        while has_old_workers() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -372,11 +398,16 @@ impl<'a> Repairer<'a> {
             conf: &self.file.text,
             environment: self.environment.clone(),
             dialect: self.facts.dialect.clone(),
-            limit: self.place.limit * 5,
+            limit: self.location.limit * MIGRATION_TIME_FACTOR,
             planned: custom_plugins(&self.file.text, &self.facts.dialect)?,
         };
         migrations.up(|| Ok(())).await
     }
+}
+
+/// Whether the list of plugins has `bundled`; `None` if the list cannot be read.
+fn lists_bundled(conf: &NodeConf) -> Option<bool> {
+    Some(conf.plugins().ok()?.iter().any(|name| name == "bundled"))
 }
 
 /// The folder for copies of kong.conf: the agent's own, or one in the user's state directory.
@@ -384,7 +415,7 @@ impl<'a> Repairer<'a> {
     clippy::disallowed_methods,
     reason = "the variable only chooses a directory"
 )]
-fn backups() -> Result<PathBuf, Failure> {
+fn choose_backup_dir() -> Result<PathBuf, Failure> {
     let state = Path::new("/var/lib/kctl-node-agent");
     if state.is_dir() && rustix::process::geteuid().is_root() {
         return Ok(state.join("backup"));
@@ -396,7 +427,7 @@ fn backups() -> Result<PathBuf, Failure> {
     {
         return Ok(home.join("kctl/backup"));
     }
-    // Any user can take this name first.
+    // Any user can take this name first, so check who owns the directory.
     let usual = std::env::temp_dir().join(format!("kctl-backup-{uid}"));
     if make_directories(&usual)
         .and_then(|()| fs::symlink_metadata(&usual))
@@ -422,7 +453,7 @@ fn lua_dir(conf: &NodeConf) -> Option<PathBuf> {
 }
 
 /// Replaces or deletes whole lines and leaves every other byte unchanged.
-fn with_lines(text: &[u8], edits: &[(usize, Option<String>)]) -> Vec<u8> {
+fn apply_line_edits(text: &[u8], edits: &[LineEdit]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for (index, line) in text.split_inclusive(|b| *b == b'\n').enumerate() {
         match edits.iter().find(|(number, _)| *number == index + 1) {
@@ -430,6 +461,7 @@ fn with_lines(text: &[u8], edits: &[(usize, Option<String>)]) -> Vec<u8> {
             Some((_, None)) => {}
             Some((_, Some(new))) => {
                 out.extend_from_slice(new.as_bytes());
+                // Keep the line's own ending.
                 let end = line.len()
                     - line
                         .iter()
@@ -452,9 +484,9 @@ mod tests {
     fn only_the_lines_named_change() {
         let text = b"a = 1\r\n# c\nplugin = x\nb = 2";
         let edits = [(3, Some("plugins = x".to_owned())), (1, None)];
-        assert_eq!(with_lines(text, &edits), b"# c\nplugins = x\nb = 2");
+        assert_eq!(apply_line_edits(text, &edits), b"# c\nplugins = x\nb = 2");
         assert_eq!(
-            with_lines(text, &[(1, Some("z = 3".into()))]),
+            apply_line_edits(text, &[(1, Some("z = 3".into()))]),
             b"z = 3\r\n# c\nplugin = x\nb = 2"
         );
     }

@@ -5,65 +5,86 @@
 use super::facts::SimilarName;
 
 /// Common prefixes in the names of plugin rocks.
-const ROCKS: [&str; 3] = ["kong-plugin-", "kong-", "lua-kong-"];
+const ROCK_PREFIXES: [&str; 3] = ["kong-plugin-", "kong-", "lua-kong-"];
+/// A name may have one typo for so many characters. Short names all resemble each other.
+const CHARS_PER_TYPO: usize = 4;
 
 /// The name in `names` that `written` most likely means.
-pub fn alike<'a>(
+pub fn find_similar<'a>(
     written: &str,
     names: impl IntoIterator<Item = &'a String>,
 ) -> Option<SimilarName> {
     let names: Vec<&String> = names.into_iter().filter(|name| *name != written).collect();
-    let found = |name: &&String, same| SimilarName {
-        name: (*name).clone(),
-        same,
-    };
-    let plain = plain(written);
-    if let Some(name) = names.iter().find(|name| self::plain(name) == plain) {
-        return Some(found(name, true));
-    }
-    if let Some(name) = names
+    let written = normalize(written);
+
+    let other_spelling = names
         .iter()
-        .find(|name| is_rock_of(&plain, &self::plain(name)))
-    {
-        return Some(found(name, true));
+        .find(|name| normalize(name) == written)
+        .or_else(|| {
+            names
+                .iter()
+                .find(|name| is_rock_of(&written, &normalize(name)))
+        });
+    if let Some(name) = other_spelling {
+        return Some(SimilarName {
+            name: (*name).clone(),
+            same: true,
+        });
     }
-    let mistakes = |name: &str| strsim::damerau_levenshtein(&plain, &self::plain(name));
-    let near = names.iter().map(|name| (mistakes(name), name));
-    let near = near
-        .filter(|(mistakes, name)| *mistakes * 4 <= name.len())
+
+    let (_, closest) = names
+        .into_iter()
+        .map(|name| {
+            (
+                strsim::damerau_levenshtein(&written, &normalize(name)),
+                name,
+            )
+        })
+        .filter(|(typos, name)| typos * CHARS_PER_TYPO <= name.len())
         .min()?;
-    Some(found(near.1, false))
+    Some(SimilarName {
+        name: closest.clone(),
+        same: false,
+    })
 }
 
 /// Whether a folder called `folder` may hold the plugin `name`.
 pub fn is_folder_of(folder: &str, name: &str) -> bool {
-    let folder = plain(folder);
-    let name = plain(name);
+    let folder = normalize(folder);
+    let name = normalize(name);
     folder == name || is_rock_of(&folder, &name) || is_rock_of(&name, &folder)
 }
 
 /// The name without the module or path around it, in lower case, with words separated by `-`.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let name = name.trim().trim_end_matches('/');
     let name = name.strip_suffix(".lua").unwrap_or(name);
-    let parts = ["handler", "schema"]
+    let without_module = ["handler", "schema"]
         .iter()
         .find_map(|part| name.strip_suffix(part)?.strip_suffix(['.', '/']));
-    let name = parts.unwrap_or(name).rsplit('/').next().unwrap_or(name);
+    let name = without_module
+        .unwrap_or(name)
+        .rsplit('/')
+        .next()
+        .unwrap_or(name);
     let name = name.strip_prefix("kong.plugins.").unwrap_or(name);
     name.to_lowercase().replace(['_', ' '], "-")
 }
 
+/// Whether `rock` is `name` with an optional prefix and version, as in `kong-plugin-NAME-1.0.0`.
 fn is_rock_of(rock: &str, name: &str) -> bool {
-    let rest = ROCKS.iter().filter_map(|prefix| rock.strip_prefix(prefix));
-    // A version may follow.
-    let is_version = |rest: &str| {
-        let version = rest.strip_prefix('-').unwrap_or_default();
-        version.starts_with(|c: char| c.is_ascii_digit()) && version.contains('.')
-    };
-    rest.chain([rock])
+    let without_prefix = ROCK_PREFIXES
+        .iter()
+        .filter_map(|prefix| rock.strip_prefix(prefix));
+    without_prefix
+        .chain([rock])
         .filter_map(|rest| rest.strip_prefix(name))
-        .any(|rest| rest.is_empty() || is_version(rest))
+        .any(|suffix| suffix.is_empty() || is_version_suffix(suffix))
+}
+
+fn is_version_suffix(suffix: &str) -> bool {
+    let version = suffix.strip_prefix('-').unwrap_or_default();
+    version.starts_with(|c: char| c.is_ascii_digit()) && version.contains('.')
 }
 
 #[cfg(test)]
@@ -90,7 +111,7 @@ mod tests {
             ("rate-limitting", "rate-limiting", false),
         ] {
             assert_eq!(
-                alike(written, &names),
+                find_similar(written, &names),
                 Some(SimilarName {
                     name: name.into(),
                     same
@@ -100,12 +121,12 @@ mod tests {
         }
         for written in ["ghost", "ack", "kong-plugin-other", "stamp", "stamp-2"] {
             assert_ne!(
-                alike(written, &names).map(|a| a.same),
+                find_similar(written, &names).map(|a| a.same),
                 Some(true),
                 "{written}"
             );
         }
-        assert_eq!(alike("ack", &names), None);
+        assert_eq!(find_similar("ack", &names), None);
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 mod ignored_lines;
 
+use std::collections::BTreeSet;
+
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 use strsim::damerau_levenshtein as distance;
@@ -9,6 +11,11 @@ use strsim::damerau_levenshtein as distance;
 use crate::facts::Conf;
 use crate::lines::Line;
 use crate::{Facts, Finding, Repair};
+
+/// A key may be a misspelling of another if at most so many characters differ.
+const MAX_TYPOS: usize = 2;
+/// Each typo needs so many characters in the key, because short keys all resemble each other.
+const CHARS_PER_TYPO: usize = 3;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let path = facts.conf_path.display();
@@ -33,43 +40,43 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         }
     };
 
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     if let Some(failure) = &conf.unmanaged {
-        found.push(
+        findings.push(
             Finding::warning(failure.code.clone(), &failure.message)
                 .detail("the doctor did not resolve or check its value")
                 .fix("change the value where it is defined"),
         );
     }
 
-    found.extend(section(facts, conf));
-    found.extend(ignored_lines::ignored(facts, conf));
-    found.extend(unknown(facts, conf));
-    found.extend(ignored_lines::repeated(facts, conf));
-    found.extend(value(facts, conf));
-    found
+    findings.extend(check_sections(facts, conf));
+    findings.extend(ignored_lines::check_malformed_lines(facts, conf));
+    findings.extend(check_unknown_keys(facts, conf));
+    findings.extend(ignored_lines::check_duplicate_keys(facts, conf));
+    findings.extend(check_plugin_list(facts, conf));
+    findings
 }
 
 /// Keys below a `[section]`, which Kong does not see.
-fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
+fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
     let headers: Vec<&Line> = conf
         .lines
         .iter()
-        .filter(|l| l.key.is_empty() && l.section.is_some())
+        .filter(|line| line.key.is_empty() && line.section.is_some())
         .collect();
     let first = headers.first()?;
-    let lost: Vec<&Line> = conf
+    let hidden_lines: Vec<&Line> = conf
         .lines
         .iter()
-        .filter(|l| !l.key.is_empty() && l.section.is_some())
+        .filter(|line| !line.key.is_empty() && line.section.is_some())
         .collect();
-    if lost.is_empty() {
+    if hidden_lines.is_empty() {
         return None;
     }
     let path = facts.conf_path.display();
-    let keys = lost
+    let keys = hidden_lines
         .iter()
-        .map(|l| format!("{} (line {})", l.key, l.number))
+        .map(|line| format!("{} (line {})", line.key, line.number))
         .collect::<Vec<_>>()
         .join(", ");
     let message = format!(
@@ -79,19 +86,19 @@ fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
     );
     let mut finding = Finding::warning(Code::CONF_SECTION, message)
         .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
-        .repair_if_allowed(Repair::Lines(
-            headers.iter().map(|l| (l.number, None)).collect(),
+        .repair_with_consent(Repair::Lines(
+            headers.iter().map(|line| (line.number, None)).collect(),
         ));
-    for line in lost.iter().filter(|l| l.key == facts.key()) {
+    for line in hidden_lines.iter().filter(|line| line.key == facts.key()) {
         finding = finding.detail(format!("this includes `{} = {}`", facts.key(), line.value));
     }
     Some(finding)
 }
 
 /// Keys that Kong does not know.
-fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
-    // These have a finding already.
-    let told: Vec<usize> = conf
+fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+    // `ignored_lines` has reported these already.
+    let reported_lines: Vec<usize> = conf
         .text
         .iter()
         .flat_map(KongConf::ignored)
@@ -100,87 +107,109 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let lines = conf
         .lines
         .iter()
-        .filter(|l| l.section.is_none() && !told.contains(&l.number));
+        .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
-    let Some(known) = facts.rendered().map(|r| &r.known) else {
+    let Some(known_keys) = facts.rendered().map(|r| &r.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
-        let near = lines.filter(|l| distance(&l.key, facts.key()) == 1);
-        return near
-            .map(|l| misspelt(facts, conf, l, Some(facts.key().into())))
+        let similar_lines = lines.filter(|line| distance(&line.key, facts.key()) == 1);
+        return similar_lines
+            .map(|line| report_unknown_key(facts, conf, line, Some(facts.key().into())))
             .collect();
     };
 
     lines
-        .filter(|l| {
-            !l.key.is_empty()
-                && !l.value.is_empty()
-                && !known.contains(&l.key)
-                && !is_family(&l.key)
+        .filter(|line| {
+            !line.key.is_empty()
+                && !line.value.is_empty()
+                && !known_keys.contains(&line.key)
+                && !has_open_prefix(&line.key)
         })
         .map(|line| {
-            let ours = [facts.key().to_owned(), "lua_package_path".into()];
-            let candidates = known.iter().chain(&ours);
-            let near = candidates
-                .map(|k| (distance(&line.key, k), k))
-                .filter(|(d, k)| *d <= 2 && *d * 3 <= k.len())
-                .min();
-            let near = near
-                .map(|(_, key)| key.clone())
-                .or_else(|| (line.key == "custom_plugins").then(|| facts.key().into()));
-            misspelt(facts, conf, line, near)
+            report_unknown_key(
+                facts,
+                conf,
+                line,
+                guess_intended_key(facts, &line.key, known_keys),
+            )
         })
         .collect()
 }
 
-/// Whether Kong accepts any key with this prefix.
-fn is_family(key: &str) -> bool {
-    ["nginx_", "pluginserver_", "vault_"]
+fn guess_intended_key(
+    facts: &Facts,
+    written: &str,
+    known_keys: &BTreeSet<String>,
+) -> Option<String> {
+    let candidates = known_keys
         .iter()
-        .any(|family| key.starts_with(family))
+        .map(String::as_str)
+        .chain([facts.key(), "lua_package_path"]);
+    let closest = candidates
+        .map(|key| (distance(written, key), key))
+        .filter(|(typos, key)| *typos <= MAX_TYPOS && *typos * CHARS_PER_TYPO <= key.len())
+        .min();
+    match closest {
+        Some((_, key)) => Some(key.to_owned()),
+        // Older versions of Kong listed the plugins under this key.
+        None if written == "custom_plugins" => Some(facts.key().into()),
+        None => None,
+    }
 }
 
-fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Finding {
+/// Whether the key has a prefix after which Kong accepts any name.
+fn has_open_prefix(key: &str) -> bool {
+    ["nginx_", "pluginserver_", "vault_"]
+        .iter()
+        .any(|prefix| key.starts_with(prefix))
+}
+
+fn report_unknown_key(
+    facts: &Facts,
+    conf: &Conf,
+    line: &Line,
+    intended_key: Option<String>,
+) -> Finding {
     let path = facts.conf_path.display();
     let message = format!(
         "Kong does not know the key `{}` (line {} of {path}) and ignores it",
         line.key, line.number
     );
     // A value may be a secret, unless it is the list of plugins.
-    let shown = if near.as_deref() == Some(facts.key()) {
+    let shown_value = if intended_key.as_deref() == Some(facts.key()) {
         &line.value
     } else {
         "…"
     };
     let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
         .about(&line.key)
-        .detail(format!("`{} = {shown}` has no effect", line.key));
-    let Some(near) = near else {
+        .detail(format!("`{} = {shown_value}` has no effect", line.key));
+    let Some(intended_key) = intended_key else {
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
-    if near == facts.key() {
+    if intended_key == facts.key() {
         return super::listed::with_correction(facts, conf, line, finding);
     }
-    let repair = Repair::Lines(vec![(
-        line.number,
-        Some(format!("{near} = {}", line.value)),
-    )]);
-    let finding =
-        finding.fix(facts.then_load(&format!("write `{near}` in line {} of {path}", line.number)));
+    let repair = Repair::replace_line(line.number, format!("{intended_key} = {}", line.value));
+    let finding = finding.fix(facts.then_load(&format!(
+        "write `{intended_key}` in line {} of {path}",
+        line.number
+    )));
     // If the right key is set too, the user has to say which of the two counts.
-    if conf.values.contains_key(&near) {
-        finding.repair_if_allowed(repair)
+    if conf.values.contains_key(&intended_key) {
+        finding.repair_with_consent(repair)
     } else {
         finding.repair(repair)
     }
 }
 
 /// Checks the effective value of the plugin list.
-fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    let line = conf
-        .line(facts.key())
-        .filter(|_| conf.unmanaged.is_none())?;
+fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
+    if conf.unmanaged.is_some() {
+        return None;
+    }
+    let line = conf.line(facts.key())?;
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
-        return Some(ignored_lines::list(facts, conf, &list));
+        return Some(ignored_lines::report_misread_list(facts, conf, &list));
     }
 
     // An empty list is fine where Kong adds it to its bundled plugins.
@@ -204,13 +233,16 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
         return Some(
             Finding::error(Code::PLUGINS_EMPTY, message)
                 .fix(facts.then_load(&format!("change it to `{text}`")))
-                .repair_if_allowed(Repair::Lines(vec![(line.number, Some(text))])),
+                .repair_with_consent(Repair::replace_line(line.number, text)),
         );
     }
 
-    (line.names().first()? == "off").then(|| {
-        let message = format!("`plugins` in {place} begins with `off`, so Kong loads no plugins");
+    if line.names().first()? != "off" {
+        return None;
+    }
+    let message = format!("`plugins` in {place} begins with `off`, so Kong loads no plugins");
+    Some(
         Finding::warning(Code::PLUGINS_OFF, message)
-            .fix(facts.then_load("remove `off` to load plugins"))
-    })
+            .fix(facts.then_load("remove `off` to load plugins")),
+    )
 }

@@ -1,4 +1,4 @@
-//! Checks the database and its migrations.
+//! Reports a database that Kong cannot reach, or whose migrations are not complete.
 
 use kctl_shared::codes::Code;
 
@@ -24,7 +24,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                 .fix(format!(
                     "run once for the whole group: kong migrations up{conf}"
                 ))
-                .repair_if_allowed(Repair::Migrate)
+                .repair_with_consent(Repair::Migrate)
         }
         Code::DATABASE_NEEDS_BOOTSTRAP => error("the database has no Kong tables").fix(format!(
             "check pg_database; for a new database: kong migrations bootstrap{conf}"
@@ -35,6 +35,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         _ => error("Kong could not list the migrations of its database")
             .fix(format!("kong migrations list{conf}")),
     };
+    // Add the original message, unless it would only repeat the finding.
     vec![if finding.message == failure.message {
         finding
     } else {

@@ -1,4 +1,8 @@
-//! Checks that Kong runs the settings of kong.conf, and finds where different settings come from.
+//! Checks that the settings of kong.conf are in effect.
+//!
+//! A setting takes two steps: `kong prepare` renders kong.conf into the prefix (the *prepared*
+//! configuration), and a reload loads that. The checks find a file that Kong rejects, a change that
+//! is stuck before either step, and settings that come from another file or from variables.
 
 use std::collections::BTreeSet;
 
@@ -8,61 +12,64 @@ use crate::origin::{Difference, Origin, difference, origin};
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut found = refused(facts);
+    let mut findings = Vec::new();
+    findings.extend(check_conf_is_accepted(facts));
+    findings.extend(check_prepared_is_accepted(facts));
     let difference = difference(facts);
-    found.extend(match origin(facts) {
+    findings.extend(match origin(facts) {
         Origin::Conf => None,
-        Origin::OtherConf(other) => Some(wrong(facts, &difference, other.as_deref())),
-        Origin::Unloaded => Some(unloaded(facts, &difference)),
-        Origin::Environment => environment(facts, &difference),
+        Origin::OtherConf(other) => Some(report_wrong_conf(facts, &difference, other.as_deref())),
+        Origin::EditedConf => Some(report_unprepared_changes(facts, &difference)),
+        Origin::Environment => report_overrides(facts, &difference),
     });
-    found.extend(leaked(facts));
-    found.extend(waiting(facts));
-    found
+    findings.extend(check_leaked_lua_path(facts));
+    findings.extend(check_reloaded(facts));
+    findings
 }
 
-/// Values that Kong rejects.
-fn refused(facts: &Facts) -> Vec<Finding> {
-    let mut found = Vec::new();
-    if let Some(Err(failure)) = facts.rendered.as_ref().filter(|_| facts.conf().is_some()) {
-        let injected =
-            failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
-        let code = if injected && failure.code == Code::CONF_REFUSED {
-            Code::NGINX_DIRECTIVE_INVALID
-        } else {
-            failure.code.clone()
-        };
-        if !matches!(
-            code,
-            Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS
-        ) {
-            found.push(
-                Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
-                    .because(failure)
-                    .fix(facts.then_load("correct the file")),
-            );
-        }
-    }
+/// Finds a kong.conf that `kong prepare` rejects.
+fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
+    let (Some(_), Some(Err(failure))) = (facts.conf(), &facts.rendered) else {
+        return None;
+    };
+    let is_from_nginx =
+        failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
+    let code = match failure.code {
+        // These are no fault of the file.
+        Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS => return None,
+        Code::CONF_REFUSED if is_from_nginx => Code::NGINX_DIRECTIVE_INVALID,
+        _ => failure.code.clone(),
+    };
+    Some(
+        Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
+            .because(failure)
+            .fix(facts.then_load("correct the file")),
+    )
+}
 
-    let prepared = facts
-        .prepared()
-        .and_then(|prepared| prepared.refused.as_ref());
-    if let (Some(words), true) = (prepared, facts.rendered().is_some()) {
-        found.push(
-            Finding::error(
-                Code::NGINX_DIRECTIVE_INVALID,
-                "the prepared configuration still has an invalid setting that kong.conf no longer contains",
-            )
-            .says(words)
-            .detail("`kong reload` keeps the setting, with or without `-c`, until `kong prepare` runs again")
+/// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
+fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
+    let (Some(_), Some(error)) = (facts.rendered(), &facts.prepared()?.refused) else {
+        return None;
+    };
+    let message =
+        "the prepared configuration still has an invalid setting that kong.conf no longer contains";
+    let detail =
+        "`kong reload` keeps the setting, with or without `-c`, until `kong prepare` runs again";
+    Some(
+        Finding::error(Code::NGINX_DIRECTIVE_INVALID, message)
+            .says(error)
+            .detail(detail)
             .fix(facts.load_command())
             .repair(Repair::Load),
-        );
-    }
-    found
+    )
 }
 
-fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>) -> Finding {
+fn report_wrong_conf(
+    facts: &Facts,
+    difference: &Difference,
+    other: Option<&std::path::Path>,
+) -> Finding {
     let path = facts.conf_name();
     let message = match other {
         Some(other) => {
@@ -85,19 +92,19 @@ fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>
             keys.join(", ")
         )),
     };
-    let name_it = match other {
+    let advice = match other {
         Some(other) => format!("kctl doctor --local --conf {}", other.display()),
         None => "pass the file that Kong was started with (--conf FILE)".to_owned(),
     };
     finding
         .fix(format!(
-            "{name_it}; or, if {path} is the right one: {}",
+            "{advice}; or, if {path} is the right one: {}",
             facts.load_command()
         ))
-        .repair_if_allowed(Repair::Load)
+        .repair_with_consent(Repair::Load)
 }
 
-fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
+fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding {
     let message = format!(
         "{} has changes that Kong has not read yet: {}",
         facts.conf_name(),
@@ -107,23 +114,22 @@ fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
     if let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) {
-        finding = only_in(finding, "not loaded yet", &conf.names, &prepared.names);
-        finding = only_in(finding, "still loaded", &prepared.names, &conf.names);
+        finding = add_names_only_in(finding, "not loaded yet", &conf.names, &prepared.names);
+        finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
     }
-    let ours_only = difference.contradicted.is_empty();
-    // Loading the file would also change other settings, such as ports or the database. Ask first.
-    if ours_only {
+    if difference.contradicted.is_empty() {
         finding.repair(Repair::Load)
     } else {
-        finding.repair_if_allowed(Repair::Load)
+        // Loading the file would also change other settings, such as ports or the database.
+        finding.repair_with_consent(Repair::Load)
     }
 }
 
 /// Adds the `names` that `others` lacks as a detail.
-fn only_in(finding: Finding, what: &str, names: &[String], others: &[String]) -> Finding {
+fn add_names_only_in(finding: Finding, what: &str, names: &[String], others: &[String]) -> Finding {
     let names: BTreeSet<&str> = names
         .iter()
-        .filter(|n| !others.contains(n))
+        .filter(|name| !others.contains(name))
         .map(String::as_str)
         .collect();
     if names.is_empty() {
@@ -132,7 +138,8 @@ fn only_in(finding: Finding, what: &str, names: &[String], others: &[String]) ->
     finding.detail(format!("{what}: {}", Vec::from_iter(names).join(", ")))
 }
 
-fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
+/// Reports variables that override kong.conf. That is an error if they concern the plugins.
+fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
     if difference.plugins || difference.lua_path {
         let key = if difference.plugins {
             "KONG_PLUGINS"
@@ -157,15 +164,20 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
             ));
         }
 
-        let seen = facts.environment.contains_key(key);
-        let proof = if seen {
+        let is_variable_visible = facts.environment.contains_key(key);
+        let evidence = if is_variable_visible {
             "the variable is set where Kong is started"
         } else {
             "the running value comes from neither the file nor Kong's defaults"
         };
-        return Some(finding.detail(format!("{proof}; editing the file has no effect")).fix(format!(
+        let fix = format!(
             "remove {key} from the container, unit or shell that starts Kong (or add the plugin to it), then restart Kong"
-        )));
+        );
+        return Some(
+            finding
+                .detail(format!("{evidence}; editing the file has no effect"))
+                .fix(fix),
+        );
     }
 
     let keys = difference
@@ -174,33 +186,37 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
         .cloned()
         .collect::<Vec<_>>()
         .join(", ");
-    (!keys.is_empty()).then(|| {
-        let message = format!(
-            "Kong runs with other values than {} sets: {keys}",
-            facts.conf_name()
-        );
+    if keys.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "Kong runs with other values than {} sets: {keys}",
+        facts.conf_name()
+    );
+    Some(
         Finding::warning(Code::CONF_NOT_IN_EFFECT, message)
             .detail("environment variables override them where Kong is started")
-            .fix("change the variables there, or remove the lines from the file")
-    })
+            .fix("change the variables there, or remove the lines from the file"),
+    )
 }
 
-fn leaked(facts: &Facts) -> Option<Finding> {
-    let tail = facts.prepared()?.leaked.join(";");
-    if tail.is_empty() {
+/// Finds entries of Kong's Lua path that came from the `LUA_PATH` of a shell.
+fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
+    let leaked_path = facts.prepared()?.leaked.join(";");
+    if leaked_path.is_empty() {
         return None;
     }
 
-    if let Some((name, directory)) = only_there(facts, &tail) {
+    if let Some((name, directory)) = find_plugin_on_leaked_path(facts, &leaked_path) {
         let sentence = format!(
             "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` command"
         );
         return Some(
             Finding::error(Code::LUA_PATH_LEAKED, sentence)
                 .about(name)
-                .detail(format!("its files are in {directory}, which only {tail} covers; the next `kong` command without that LUA_PATH loses them"))
+                .detail(format!("its files are in {directory}, which only {leaked_path} covers; the next `kong` command without that LUA_PATH loses them"))
                 .fix(format!(
-                    "add {tail} to lua_package_path in {}, then without LUA_PATH: {}",
+                    "add {leaked_path} to lua_package_path in {}, then without LUA_PATH: {}",
                     facts.conf_name(),
                     facts.load_command()
                 )),
@@ -213,60 +229,52 @@ fn leaked(facts: &Facts) -> Option<Finding> {
             "Kong's Lua path contains the LUA_PATH of a shell that ran a `kong` command",
         )
         .detail(format!(
-            "it adds {tail}; the next `kong` command without that LUA_PATH removes it again"
+            "it adds {leaked_path}; the next `kong` command without that LUA_PATH removes it again"
         ))
         .fix(format!(
             "add the entries you need to lua_package_path, then without LUA_PATH: {}",
             facts.load_command()
         ))
-        .repair_if_allowed(Repair::Load),
+        .repair_with_consent(Repair::Load),
     )
 }
 
-/// A plugin that the next start will not find, because only the stray `LUA_PATH` leads to its files; and their folder.
-fn only_there<'a>(facts: &'a Facts, tail: &str) -> Option<(&'a str, String)> {
-    let refused = facts
+/// Finds a plugin that the next start will lack, because only the leaked entries lead to its files.
+/// Returns its name and its folder.
+fn find_plugin_on_leaked_path<'a>(
+    facts: &'a Facts,
+    leaked_path: &str,
+) -> Option<(&'a str, String)> {
+    let missing_plugins = facts
         .refused
         .iter()
         .flatten()
-        .filter(|r| r.failure.code == Code::NO_HANDLER);
-    let file = |name: &str| facts.plugins.get(name)?.handlers.first().cloned();
-    let roots: Vec<&str> = tail
+        .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER);
+    let roots: Vec<&str> = leaked_path
         .split(';')
-        .filter_map(|e| e.split_once('?'))
+        .filter_map(|entry| entry.split_once('?'))
         .map(|(root, _)| root)
         .collect();
-    refused
-        .filter_map(|r| r.plugin.as_deref())
+    missing_plugins
+        .filter_map(|load_failure| load_failure.plugin.as_deref())
         .find_map(|name| {
-            let file = file(name)?;
-            let through = roots
+            let file = facts.plugins.get(name)?.handlers.first()?;
+            let is_below_root = roots
                 .iter()
                 .any(|root| !root.is_empty() && file.starts_with(root));
-            through.then(|| (name, file.parent().unwrap_or(&file).display().to_string()))
+            is_below_root.then(|| (name, file.parent().unwrap_or(file).display().to_string()))
         })
 }
 
 /// Finds a configuration that was prepared but never reloaded.
-fn waiting(facts: &Facts) -> Option<Finding> {
+fn check_reloaded(facts: &Facts) -> Option<Finding> {
     let prepared = facts.prepared()?;
-    let root = facts.root();
     if !facts.is_running() || facts.log.refused.is_some() {
         return None;
     }
-    let asked = root.and_then(|root| {
-        let plugins = facts
-            .told()
-            .map(|names| facts.dialect.expanded(&names) != facts.dialect.expanded(&prepared.names));
-        let path = root
-            .lua_package_path
-            .as_ref()
-            .map(|path| *path != prepared.lua_path);
-        plugins
-            .or(path)
-            .map(|_| plugins == Some(true) || path == Some(true))
-    });
-    let differs = asked.unwrap_or(facts.processes.older_than_prepared);
+    // Without an answer of the Admin API, the age of the workers has to do.
+    let differs =
+        compare_running_with_prepared(facts).unwrap_or(facts.processes.older_than_prepared);
     if !differs {
         return None;
     }
@@ -274,7 +282,7 @@ fn waiting(facts: &Facts) -> Option<Finding> {
         Code::PREPARED_NOT_RELOADED,
         "other plugins were prepared in the prefix, but Kong was not reloaded",
     );
-    if let Some(names) = facts.told() {
+    if let Some(names) = facts.running_plugin_list() {
         finding = finding.detail(format!(
             "Kong runs `{}`, and the next reload loads `{}`",
             names.join(","),
@@ -282,4 +290,20 @@ fn waiting(facts: &Facts) -> Option<Finding> {
         ));
     }
     Some(finding.fix(facts.reload_command()).repair(Repair::Load))
+}
+
+/// Whether the Admin API reports other plugins or another Lua path than the prepared ones. `None` if
+/// it reports neither setting.
+fn compare_running_with_prepared(facts: &Facts) -> Option<bool> {
+    let prepared = facts.prepared()?;
+    let running_path = facts.root()?.lua_package_path.as_ref();
+    let running_names = facts.running_plugin_list();
+    if running_path.is_none() && running_names.is_none() {
+        return None;
+    }
+
+    let has_other_plugins = running_names.is_some_and(|names| {
+        facts.dialect.expanded(&names) != facts.dialect.expanded(&prepared.names)
+    });
+    Some(has_other_plugins || running_path.is_some_and(|path| *path != prepared.lua_path))
 }

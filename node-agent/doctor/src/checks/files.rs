@@ -1,20 +1,20 @@
 //! Checks that a plugin's files exist, are complete and unchanged, have no second copy, and are readable for Kong.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 
-use crate::facts::Files;
+use crate::facts::PluginFiles;
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut found: Vec<Finding> = facts
+    let mut findings: Vec<Finding> = facts
         .plugins
         .iter()
-        .flat_map(|(name, files)| of(facts, name, files))
+        .flat_map(|(name, files)| check_plugin(facts, name, files))
         .collect();
     for (name, copy) in &facts.shadowed {
-        found.push(
+        findings.push(
             Finding::warning(
                 Code::FILES_SHADOWED,
                 format!(
@@ -29,13 +29,13 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             )),
         );
     }
-    found
+    findings
 }
 
-fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
-    let mut found = Vec::new();
+fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> {
+    let mut findings = Vec::new();
     if let Some(link) = files.dangling.first() {
-        found.push(
+        findings.push(
             Finding::error(
                 Code::LINK_DANGLING,
                 format!("{} is a dangling symbolic link", link.display()),
@@ -52,10 +52,10 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
     }
 
     if !files.closed.is_empty() {
-        found.push(closed(facts, name, files));
+        findings.push(report_unreadable(facts, name, files));
     }
     if let Some(why) = &files.changed {
-        found.push(
+        findings.push(
             Finding::error(Code::FILES_CHANGED, format!("the files of {name} differ from its release"))
                 .about(name)
                 .detail(why)
@@ -63,18 +63,18 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
         );
     }
 
-    found.extend(copies(name, files));
+    findings.extend(check_copies(name, files));
     if let Some(sign) = &files.old_style {
-        found.push(
+        findings.push(
             Finding::error(Code::OLD_STYLE_PLUGIN, format!("{name} is written for Kong before 3.0: {sign}"))
                 .about(name)
                 .fix("port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change), or remove it from `plugins`"),
         );
     }
-    found
+    findings
 }
 
-fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
+fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding {
     let paths = files
         .closed
         .iter()
@@ -89,46 +89,51 @@ fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
         .detail(format!("not readable for that user: {}", paths.join(", ")))
         .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
         .fix(format!("chmod a+rX {} && kong reload -p {}", paths.join(" "), facts.prefix.display()));
-    // Kong's user writes the Lua path, which can name any file as a handler.
-    let is_plugins =
-        |file: &PathBuf| root_of(file, name).is_some() && file.iter().all(|part| part != "..");
-    if !files.handlers.iter().chain(&files.schemas).all(is_plugins) {
-        return finding;
+
+    // Offer no repair for files outside a plugin's folder: Kong's user writes the Lua path, and could
+    // make root open any file to all users.
+    let mut roots = Vec::new();
+    for file in files.handlers.iter().chain(&files.schemas) {
+        match find_kong_dir(file, name) {
+            Some(root) if file.iter().all(|part| part != "..") => roots.push(root),
+            _ => return finding,
+        }
     }
-    let repair = Repair::Readable(files.closed.clone());
+
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
-    let own = |path: &PathBuf| {
-        let mut roots = files
-            .handlers
-            .iter()
-            .chain(&files.schemas)
-            .filter_map(|file| root_of(file, name));
-        roots.any(|root| path.starts_with(root))
-    };
-    let home = |path: &PathBuf| path.starts_with("/root") || path.starts_with("/home");
-    if files.closed.iter().all(own) {
+    let is_inside_tree = files
+        .closed
+        .iter()
+        .all(|path| roots.iter().any(|root| path.starts_with(root)));
+    let is_in_home = files
+        .closed
+        .iter()
+        .any(|path| path.starts_with("/root") || path.starts_with("/home"));
+    let repair = Repair::Readable(files.closed.clone());
+    if is_inside_tree {
         finding.repair(repair)
-    } else if files.closed.iter().any(home) {
+    } else if is_in_home {
         finding.detail(
             "do not keep plugins in a home directory: move them, and correct lua_package_path",
         )
     } else {
-        finding.repair_if_allowed(repair)
+        finding.repair_with_consent(repair)
     }
 }
 
 /// The `kong` directory above `kong/plugins/NAME`.
-fn root_of(file: &std::path::Path, name: &str) -> Option<PathBuf> {
+fn find_kong_dir(file: &Path, name: &str) -> Option<PathBuf> {
     let plugin = file
         .ancestors()
         .find(|a| a.ends_with(format!("kong/plugins/{name}")))?;
-    plugin.parent()?.parent().map(std::path::Path::to_path_buf)
+    plugin.parent()?.parent().map(Path::to_path_buf)
 }
 
-fn copies(name: &str, files: &Files) -> Option<Finding> {
-    let places: Vec<PathBuf> = files.handlers.iter().map(|file| parent(file)).collect();
+/// Finds a plugin that is on the Lua path more than once, or in parts.
+fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
+    let folders: Vec<PathBuf> = files.handlers.iter().map(|file| parent(file)).collect();
     let schema = files.schemas.first().map(|file| parent(file));
-    if let (Some(first), Some(schema)) = (places.first(), &schema)
+    if let (Some(first), Some(schema)) = (folders.first(), &schema)
         && first != schema
     {
         let message = format!(
@@ -145,7 +150,7 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
         );
     }
 
-    let (first, others) = places.split_first()?;
+    let (first, others) = folders.split_first()?;
     if others.is_empty() {
         return None;
     }
@@ -159,7 +164,7 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
             Code::FILES_SHADOWED,
             format!(
                 "there are {} copies of {name}, and Lua uses the one in {}",
-                places.len(),
+                folders.len(),
                 first.display()
             ),
         )
@@ -169,6 +174,6 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
     )
 }
 
-fn parent(path: &std::path::Path) -> PathBuf {
+fn parent(path: &Path) -> PathBuf {
     path.parent().unwrap_or(path).to_path_buf()
 }

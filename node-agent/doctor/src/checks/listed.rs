@@ -13,10 +13,11 @@ use crate::{Facts, Finding, Repair};
 pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
     let key = facts.key();
     let path = facts.conf_path.display();
-    let written = line.names();
+    let ignored_names = line.names();
     // One of the two lists is switched off on purpose, so the user has to decide.
-    let off = conf.names.is_empty() || written.first().is_none_or(|name| name == "off");
-    if conf.unmanaged.is_some() || off {
+    let is_switched_off =
+        conf.names.is_empty() || ignored_names.first().is_none_or(|name| name == "off");
+    if conf.unmanaged.is_some() || is_switched_off {
         return finding.fix(format!(
             "delete line {} of {path}, or add its names to `{key}`",
             line.number
@@ -35,16 +36,16 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
                 "write `{text}` in line {} of {path}, then: {load}",
                 line.number
             ))
-            .repair(Repair::Lines(vec![(line.number, Some(text))])),
+            .repair(Repair::replace_line(line.number, text)),
         // The names in the ignored line may be obsolete, so ask first.
-        Some(present) => finding
+        Some(effective_line) => finding
             .fix(format!(
                 "write `{text}` in line {} of {path} and delete line {}, then: {load}",
-                present.number, line.number
+                effective_line.number, line.number
             ))
-            .repair_if_allowed(Repair::Lines(vec![
+            .repair_with_consent(Repair::Lines(vec![
                 (line.number, None),
-                (present.number, Some(text)),
+                (effective_line.number, Some(text)),
             ])),
     }
 }

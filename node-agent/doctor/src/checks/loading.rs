@@ -1,4 +1,7 @@
 //! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains every plugin in use.
+//!
+//! The main evidence is a scratch Kong that was started with that list. If none could run, the check
+//! only looks for missing files.
 
 use std::collections::BTreeSet;
 
@@ -8,26 +11,26 @@ use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 
 use super::misplaced;
-use crate::facts::{Files, LoadFailure};
+use crate::facts::{LoadFailure, PluginFiles};
 use crate::origin::{Origin, origin};
 use crate::{Facts, Finding, Repair, Severity};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut found: Vec<Finding> = facts
+    let mut findings: Vec<Finding> = facts
         .refused
         .iter()
         .flatten()
-        .map(|refused| plugin(facts, refused))
+        .map(|load_failure| report_load_failure(facts, load_failure))
         .collect();
     if facts.refused.is_none() {
-        found.extend(missing(facts));
+        findings.extend(find_missing_plugins(facts));
     }
-    found.extend(facts.untested.as_ref().map(untested));
-    found.extend(in_use(facts));
-    found.extend(declarative(facts));
-    let fatal = found.iter().any(|f| f.severity == Severity::Error);
-    if fatal && facts.is_running() {
-        found.push(
+    findings.extend(facts.untested.as_ref().map(report_untested));
+    findings.extend(check_used_plugins(facts));
+    findings.extend(check_declarative_config(facts));
+    let has_error = findings.iter().any(|f| f.severity == Severity::Error);
+    if has_error && facts.is_running() {
+        findings.push(
             Finding::error(
                 Code::RESTART_WOULD_FAIL,
                 "Kong runs, but will NOT start again after a restart of this node",
@@ -38,11 +41,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             .fix("fix the cause before Kong is restarted"),
         );
     }
-    found
+    findings
 }
 
 /// A check that could not finish says nothing about the node, so it is only a warning.
-fn untested(failure: &Failure) -> Finding {
+fn report_untested(failure: &Failure) -> Finding {
     let message = format!(
         "kctl could not fully test whether the plugins load: {}",
         failure.message
@@ -51,7 +54,7 @@ fn untested(failure: &Failure) -> Finding {
 }
 
 /// The names that the next start loads.
-fn listed(facts: &Facts) -> Option<BTreeSet<String>> {
+fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
     let conf = facts.conf().filter(|conf| conf.unmanaged.is_none());
     let names = match (origin(facts), conf, facts.prepared()) {
         (Origin::Environment | Origin::OtherConf(_), _, Some(prepared))
@@ -61,97 +64,117 @@ fn listed(facts: &Facts) -> Option<BTreeSet<String>> {
     Some(facts.dialect.expanded(names))
 }
 
-fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
-    let failure = &refused.failure;
-    let name = refused.plugin.as_deref();
-    let shown = name.unwrap_or("a plugin");
+/// Reports a plugin that the scratch Kong could not load.
+fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
+    let failure = &load_failure.failure;
+    let name = load_failure.plugin.as_deref();
     let files = name.and_then(|name| facts.plugins.get(name));
-    let unread = failure.message.contains("cannot read");
 
-    if (matches!(failure.code, Code::NO_HANDLER | Code::NO_SCHEMA) || unread)
-        && let Some(miss) = name.and_then(|name| misplaced::miss(facts, name))
+    // If the files are elsewhere on the node, that is the better explanation.
+    let lacks_file =
+        matches!(failure.code, Code::NO_HANDLER | Code::NO_SCHEMA) || is_read_error(failure);
+    if lacks_file
+        && let Some(finding) = name.and_then(|name| misplaced::diagnose_listed_plugin(facts, name))
     {
-        return miss.because(failure);
+        return finding.because(failure);
     }
 
-    let message = match failure.code {
-        Code::PLUGIN_SYNTAX_ERROR if unread => format!("Lua cannot read a file of {shown}"),
-        Code::NO_HANDLER => format!("{shown} is enabled but not installed"),
-        Code::NO_SCHEMA => format!("no configuration schema found for {shown}"),
-        Code::PLUGIN_SYNTAX_ERROR => format!("a Lua file of {shown} does not compile"),
-        Code::MISSING_DEPENDENCY => format!("{shown} requires a module that is not on this node"),
-        Code::BAD_SCHEMA => format!("Kong rejects the schema of {shown}"),
-        Code::BAD_PRIORITY => format!("the PRIORITY of {shown} is not a whole number"),
-        Code::BAD_VERSION => format!("the VERSION of {shown} is not of the form x.y.z"),
-        Code::INIT_WORKER_FAILED => format!("init_worker of {shown} fails"),
+    let mut finding = Finding::error(failure.code.clone(), describe_load_failure(load_failure))
+        .because(failure)
+        .fix(suggest_fix(facts, load_failure));
+    finding.subject.clone_from(&load_failure.plugin);
+    if let Some(files) = files {
+        finding.details.extend(describe_files(files, &failure.code));
+    }
+
+    if fails_only_in_scratch(facts, &failure.code) {
+        finding.severity = Severity::Warning;
+        return finding.detail(
+            "the running Kong has loaded it without errors; it failed only in a scratch Kong without a database",
+        );
+    }
+    match name {
+        Some(name) => offer_removal(facts, finding, name),
+        None => finding,
+    }
+}
+
+fn is_read_error(failure: &Failure) -> bool {
+    failure.message.contains("cannot read")
+}
+
+fn describe_load_failure(LoadFailure { plugin, failure }: &LoadFailure) -> String {
+    let name = plugin.as_deref().unwrap_or("a plugin");
+    match failure.code {
+        Code::PLUGIN_SYNTAX_ERROR if is_read_error(failure) => {
+            format!("Lua cannot read a file of {name}")
+        }
+        Code::NO_HANDLER => format!("{name} is enabled but not installed"),
+        Code::NO_SCHEMA => format!("no configuration schema found for {name}"),
+        Code::PLUGIN_SYNTAX_ERROR => format!("a Lua file of {name} does not compile"),
+        Code::MISSING_DEPENDENCY => format!("{name} requires a module that is not on this node"),
+        Code::BAD_SCHEMA => format!("Kong rejects the schema of {name}"),
+        Code::BAD_PRIORITY => format!("the PRIORITY of {name} is not a whole number"),
+        Code::BAD_VERSION => format!("the VERSION of {name} is not of the form x.y.z"),
+        Code::INIT_WORKER_FAILED => format!("init_worker of {name} fails"),
         Code::ADMIN_API_BROKEN => {
-            format!("api.lua of {shown} fails and breaks the whole Admin API")
+            format!("api.lua of {name} fails and breaks the whole Admin API")
         }
         _ => "Kong cannot load the list of plugins".to_owned(),
-    };
-
-    let mut finding = Finding::error(failure.code.clone(), message).because(failure);
-    finding.subject.clone_from(&refused.plugin);
-    if let (Some(file), true) = (
-        files.and_then(|f| f.handlers.first()),
-        failure.code != Code::NO_HANDLER,
-    ) {
-        finding = finding.detail(format!(
-            "its files: {}",
-            file.parent().unwrap_or(file).display()
-        ));
     }
-    let incomplete = files
-        .and_then(|f| f.incomplete.as_ref())
-        .filter(|_| failure.code == Code::NO_HANDLER);
-    if let Some((folder, names)) = incomplete {
-        let holds = match names.as_slice() {
+}
+
+/// Tells where the plugin's files are or, if it has no handler, what is there instead.
+fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
+    let mut details = Vec::new();
+    if *code != Code::NO_HANDLER {
+        if let Some(file) = files.handlers.first() {
+            details.push(format!(
+                "its files: {}",
+                file.parent().unwrap_or(file).display()
+            ));
+        }
+        return details;
+    }
+
+    if let Some((folder, names)) = &files.incomplete {
+        let content = match names.as_slice() {
             [] => "exists but is empty, as after a bind mount of a missing folder".to_owned(),
             names => format!("contains {}, but no handler.lua", names.join(", ")),
         };
-        finding = finding.detail(format!("{} {holds}", folder.display()));
+        details.push(format!("{} {content}", folder.display()));
     }
-
-    if survives(facts, &failure.code) {
-        finding.severity = Severity::Warning;
-        finding = finding
-            .detail("the running Kong has loaded it without errors; it failed only in a scratch Kong without a database");
+    if let Some(similar_name) = &files.similar_name {
+        details.push(format!(
+            "`{}` is installed; if you mean that plugin, correct the name",
+            similar_name.name
+        ));
     }
+    details
+}
 
+fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
+    let name = plugin.as_deref().unwrap_or("a plugin");
     let key = facts.key();
-    finding = finding.fix(match failure.code {
-        Code::NO_HANDLER => format!("install {shown}, or remove it from {}", facts.setting(key)),
+    match failure.code {
+        Code::NO_HANDLER => format!("install {name}, or remove it from {}", facts.setting(key)),
         Code::NO_SCHEMA => {
-            format!("add schema.lua beside its handler.lua, or remove {shown} from `{key}`")
+            format!("add schema.lua beside its handler.lua, or remove {name} from `{key}`")
         }
         Code::MISSING_DEPENDENCY => {
             "install the module on this node (or correct lua_package_path), then reload".to_owned()
         }
-        _ if name.is_none() => "fix the error that Kong reports".to_owned(),
+        _ if plugin.is_none() => "fix the error that Kong reports".to_owned(),
         _ => format!(
-            "fix the error that Kong reports, or remove {shown} from {}",
+            "fix the error that Kong reports, or remove {name} from {}",
             facts.setting(key)
         ),
-    });
-
-    let alike = files
-        .and_then(|files| files.alike.as_ref())
-        .filter(|_| failure.code == Code::NO_HANDLER);
-    if let Some(alike) = alike {
-        finding = finding.detail(format!(
-            "`{}` is installed; if you mean that plugin, correct the name",
-            alike.name
-        ));
-    }
-    match name {
-        Some(name) => dropped(facts, finding, name),
-        None => finding,
     }
 }
 
 /// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker` may need the database,
 /// which a scratch Kong does not have.
-fn survives(facts: &Facts, code: &Code) -> bool {
+fn fails_only_in_scratch(facts: &Facts, code: &Code) -> bool {
     matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN)
         && facts.database.used
         && facts.is_running()
@@ -161,15 +184,11 @@ fn survives(facts: &Facts, code: &Code) -> bool {
 }
 
 /// Offers to remove the name from the list, unless the plugin is in use or that is unknown.
-fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
-    if finding.severity == Severity::Warning {
+fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
+    if !facts.is_in_conf(name) {
         return finding;
     }
-    let by_conf = facts
-        .conf()
-        .is_some_and(|conf| conf.names.iter().any(|n| n == name));
     match facts.in_use() {
-        _ if !by_conf => finding,
         Some(used) if used.contains(name) => finding.detail(format!(
             "{name} is in use, so removing it from the list would keep Kong from starting too"
         )),
@@ -181,13 +200,14 @@ fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
                 add: Vec::new(),
                 remove: vec![name.to_owned()],
             };
-            // Ask first if healthy workers still run the plugin, or if it may be in use.
-            let serves = facts.is_loaded(name) && facts.log.worker_init.is_none();
-            let unknown = used.is_none() && facts.is_running();
-            let there =
-                facts.plugins.get(name).is_some_and(Files::are_there) || facts.servers.are_used;
-            if serves || unknown || there {
-                finding.repair_if_allowed(repair)
+            // Ask first if healthy workers still run the plugin, if it may be in use, or if the node
+            // may have it after all.
+            let is_serving = facts.is_loaded(name) && facts.log.worker_init.is_none();
+            let is_use_unknown = used.is_none() && facts.is_running();
+            let may_be_installed = facts.plugins.get(name).is_some_and(PluginFiles::may_exist)
+                || facts.servers.are_used;
+            if is_serving || is_use_unknown || may_be_installed {
+                finding.repair_with_consent(repair)
             } else {
                 finding.repair(repair)
             }
@@ -196,58 +216,67 @@ fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
 }
 
 /// Finds missing plugins from the files alone, for when no scratch Kong could run.
-fn missing(facts: &Facts) -> Vec<Finding> {
-    let Some(listed) = listed(facts) else {
+fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
+    let Some(listed) = next_start_plugins(facts) else {
         return Vec::new();
     };
-    let absent = |(name, files): (&String, &Files)| {
-        if !listed.contains(name) || !files.closed.is_empty() || !files.dangling.is_empty() {
-            return None;
-        }
-        let (code, message) = match (files.handlers.first(), files.schemas.first()) {
-            (None, _) => (
-                Code::NO_HANDLER,
-                format!("{name} is enabled but not installed"),
-            ),
-            (_, None) => (
-                Code::NO_SCHEMA,
-                format!("no configuration schema found for {name}"),
-            ),
-            _ => return None,
-        };
-        let finding = Finding::error(code, message)
-            .about(name)
-            .detail("its files are neither on lua_package_path nor in the default places")
-            .fix(format!(
-                "install {name}, or remove it from {}",
-                facts.setting(facts.key())
-            ));
-        Some(misplaced::miss(facts, name).unwrap_or_else(|| dropped(facts, finding, name)))
-    };
-    facts.plugins.iter().filter_map(absent).collect()
-}
-
-fn in_use(facts: &Facts) -> Vec<Finding> {
-    let (Some(used), Some(listed)) = (facts.in_use(), listed(facts)) else {
-        return Vec::new();
-    };
-    let bundled = listed.iter().any(|name| facts.dialect.has(name));
-    let root = facts
-        .root()
-        .filter(|root| root.configured_plugins.is_some());
-    let came = |name: &str| root.is_some_and(|root| root.has_untold(name, bundled));
-    used.iter()
-        .filter(|name| !listed.contains(*name) && !came(name))
-        .map(|name| used_one(facts, name))
+    facts
+        .plugins
+        .iter()
+        .filter(|(name, _)| listed.contains(*name))
+        .filter_map(|(name, files)| check_files_exist(facts, name, files))
         .collect()
 }
 
-fn used_one(facts: &Facts, name: &str) -> Finding {
-    let mut finding = Finding::error(
-        Code::IN_USE_NOT_ENABLED,
-        format!("{name} is in use but not enabled"),
+fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
+    // The checks of the files report these.
+    if !files.closed.is_empty() || !files.dangling.is_empty() {
+        return None;
+    }
+    let (code, message) = match (files.handlers.first(), files.schemas.first()) {
+        (None, _) => (
+            Code::NO_HANDLER,
+            format!("{name} is enabled but not installed"),
+        ),
+        (_, None) => (
+            Code::NO_SCHEMA,
+            format!("no configuration schema found for {name}"),
+        ),
+        _ => return None,
+    };
+    let finding = Finding::error(code, message)
+        .about(name)
+        .detail("its files are neither on lua_package_path nor in the default places")
+        .fix(format!(
+            "install {name}, or remove it from {}",
+            facts.setting(facts.key())
+        ));
+    Some(
+        misplaced::diagnose_listed_plugin(facts, name)
+            .unwrap_or_else(|| offer_removal(facts, finding, name)),
     )
-    .about(name);
+}
+
+/// Finds plugins that a configuration uses, but that the next start would not load.
+fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
+    let (Some(used), Some(listed)) = (facts.in_use(), next_start_plugins(facts)) else {
+        return Vec::new();
+    };
+    let lists_bundled = listed.iter().any(|name| facts.dialect.has(name));
+    let root = facts
+        .root()
+        .filter(|root| root.configured_plugins.is_some());
+    // Kong may load plugins that its list does not name, such as bundled ones that kctl does not know.
+    let is_loaded_implicitly =
+        |name: &str| root.is_some_and(|root| root.has_untold(name, lists_bundled));
+    used.iter()
+        .filter(|name| !listed.contains(*name) && !is_loaded_implicitly(name))
+        .map(|name| report_not_enabled(facts, name))
+        .collect()
+}
+
+/// Tells which configurations use the plugin, and what the list has instead.
+fn describe_uses(facts: &Facts, name: &str) -> String {
     let list = match (origin(facts), facts.conf(), facts.prepared()) {
         (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
             format!("Kong has `{} = {}`", facts.key(), prepared.names.join(","))
@@ -263,7 +292,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         _ => "the list does not contain it".to_owned(),
     };
 
-    finding = match facts.api.uses.get(name).map(Vec::as_slice) {
+    match facts.api.uses.get(name).map(Vec::as_slice) {
         Some(uses @ [first, ..]) => {
             let more = if uses.len() > 1 {
                 format!(" and {} more", uses.len() - 1)
@@ -272,29 +301,36 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
             };
             let count = plural::count(uses.len(), "configuration");
             let reference = plural::verb(uses.len(), "reference");
-            finding.detail(format!("{count} {reference} it ({first}{more}); {list}"))
+            format!("{count} {reference} it ({first}{more}); {list}")
         }
-        _ => finding.detail(format!("a configuration references it; {list}")),
-    };
+        _ => format!("a configuration references it; {list}"),
+    }
+}
+
+fn report_not_enabled(facts: &Facts, name: &str) -> Finding {
+    let message = format!("{name} is in use but not enabled");
+    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message)
+        .about(name)
+        .detail(describe_uses(facts, name));
     if facts.is_running() {
         finding =
             finding.detail("Kong will NOT start again on this node, and it rejects every reload");
     }
 
-    let there = facts.dialect.has(name)
+    let is_installed = facts.dialect.has(name)
         || facts.servers.plugins.contains(name)
         || facts
             .plugins
             .get(name)
             .is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
-    let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
+    let is_editable = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
     let add = format!("add {name} to {}", facts.setting(facts.key()));
-    if let (false, Some(miss)) = (there, misplaced::misplaced(facts, name)) {
+    if !is_installed && let Some(misplaced) = misplaced::diagnose_files(facts, name) {
         return finding
-            .detail(&miss.message)
-            .fix(format!("{add}; {}", miss.fix));
+            .detail(&misplaced.message)
+            .fix(format!("{add}; {}", misplaced.fix));
     }
-    if !there {
+    if !is_installed {
         return finding
             .detail(format!(
                 "the files of {name} are not on this node's Lua path"
@@ -311,7 +347,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         ));
     }
     let finding = finding.fix(facts.then_load(&add));
-    if managed {
+    if is_editable {
         finding.repair(Repair::List {
             add: vec![name.to_owned()],
             remove: Vec::new(),
@@ -321,14 +357,16 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     }
 }
 
-fn declarative(facts: &Facts) -> Option<Finding> {
+fn check_declarative_config(facts: &Facts) -> Option<Finding> {
     let failure = facts.declarative.as_ref()?;
-    let name = subject(&failure.message);
-    if let (Some(name), true) = (name, failure.message.contains("not enabled")) {
+    if let Some(name) = subject(&failure.message)
+        && failure.message.contains("not enabled")
+    {
+        // `check_used_plugins` has reported it then.
         if facts.in_use().is_some_and(|used| used.contains(&name)) {
             return None;
         }
-        let mut finding = used_one(facts, &name).because(failure);
+        let mut finding = report_not_enabled(facts, &name).because(failure);
         finding
             .details
             .retain(|d| !d.contains("configuration references it"));

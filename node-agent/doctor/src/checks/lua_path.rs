@@ -3,27 +3,27 @@
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 
-use crate::origin::{is_set_outside, lua_path};
+use crate::origin::{is_lua_path_from_environment, lua_path};
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    miswritten(facts)
+    check_malformed_entries(facts)
         .into_iter()
-        .chain(relative(facts))
+        .chain(check_relative_entries(facts))
         .collect()
 }
 
 /// Where the Lua path is set, for messages.
-pub fn place(facts: &Facts) -> String {
-    if is_set_outside(facts) {
+pub fn describe_setting(facts: &Facts) -> String {
+    if is_lua_path_from_environment(facts) {
         return "KONG_LUA_PACKAGE_PATH, where Kong is started".to_owned();
     }
     format!("lua_package_path in {}", facts.conf_name())
 }
 
 /// The advice to set the Lua path to `path` and load it.
-pub fn write(facts: &Facts, path: &str) -> String {
-    if is_set_outside(facts) {
+pub fn advise_new_path(facts: &Facts, path: &str) -> String {
+    if is_lua_path_from_environment(facts) {
         return format!(
             "set KONG_LUA_PACKAGE_PATH={path} where Kong is started, then restart Kong"
         );
@@ -31,84 +31,108 @@ pub fn write(facts: &Facts, path: &str) -> String {
     facts.set("lua_package_path", path)
 }
 
-fn miswritten(facts: &Facts) -> Option<Finding> {
-    let path = Some(lua_path(facts)).filter(|path| !path.contains("{vault://"))?;
-    let (entry, (why, _)) = path
+fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
+    let path = lua_path(facts);
+    if path.contains("{vault://") {
+        return None;
+    }
+    let (entry, mistake) = path
         .split(';')
         .find_map(|entry| Some((entry, diagnose_entry(entry)?)))?;
-    let mended = mended(path);
-    let message = format!("the entry `{entry}` of {} {why}", place(facts));
+
+    let why = mistake.why;
+    let corrected = correct_path(path);
+    let message = format!("the entry `{entry}` of {} {why}", describe_setting(facts));
     let finding = Finding::warning(Code::LUA_PATH_MISWRITTEN, message)
         .detail("Lua replaces `?` with the module's name; through this entry it finds no plugin")
-        .fix(write(facts, &mended));
+        .fix(advise_new_path(facts, &corrected));
     // Only a value on one line can be replaced.
     let line = facts.conf().and_then(|conf| conf.line("lua_package_path"));
-    Some(
-        match line.filter(|line| line.value == path && !is_set_outside(facts)) {
-            Some(line) => finding.repair(Repair::Lines(vec![(
-                line.number,
-                Some(format!("lua_package_path = {mended}")),
-            )])),
-            None => finding,
-        },
-    )
+    if let Some(line) = line
+        && line.value == path
+        && !is_lua_path_from_environment(facts)
+    {
+        let text = format!("lua_package_path = {corrected}");
+        return Some(finding.repair(Repair::replace_line(line.number, text)));
+    }
+    Some(finding)
 }
 
 /// The Lua path with its malformed entries corrected.
-pub fn mended(path: &str) -> String {
+pub fn correct_path(path: &str) -> String {
     if path.contains("{vault://") {
         return path.to_owned();
     }
-    let entries = path
-        .split(';')
-        .map(|entry| diagnose_entry(entry).map_or(entry.to_owned(), |(_, new)| new));
-    entries.collect::<Vec<_>>().join(";")
+    path.split(';')
+        .map(correct_entry)
+        .collect::<Vec<_>>()
+        .join(";")
 }
 
-/// What is wrong with an entry, and its correct form.
-fn diagnose_entry(entry: &str) -> Option<(&'static str, String)> {
-    let plain = entry.trim().trim_matches(['"', '\'']);
-    if plain.is_empty() {
-        return (!entry.is_empty()).then(|| ("is empty", String::new()));
+fn correct_entry(entry: &str) -> String {
+    diagnose_entry(entry).map_or(entry.to_owned(), |mistake| mistake.correction)
+}
+
+/// A malformed entry of the Lua path.
+struct Mistake {
+    /// Completes the sentence "the entry …".
+    why: &'static str,
+    correction: String,
+}
+
+/// `None` if the entry is well-formed, such as `/opt/lua/?.lua`.
+fn diagnose_entry(entry: &str) -> Option<Mistake> {
+    // `;;` stands for Lua's default path.
+    if entry.is_empty() {
+        return None;
     }
-    let parts: Vec<&str> = plain
+    let mistake = |why, correction| Some(Mistake { why, correction });
+    let unquoted = entry.trim().trim_matches(['"', '\'']);
+    if unquoted.is_empty() {
+        return mistake("is empty", String::new());
+    }
+
+    let parts: Vec<&str> = unquoted
         .split([':', ',', ' '])
         .map(str::trim)
         .filter(|part| !part.is_empty())
         .collect();
     if parts.len() > 1 && parts.iter().all(|part| part.starts_with(['/', '.'])) {
-        let parts = parts
-            .iter()
-            .map(|part| diagnose_entry(part).map_or((*part).to_owned(), |(_, new)| new));
-        return Some((
+        let entries: Vec<_> = parts.into_iter().map(correct_entry).collect();
+        return mistake(
             "has several paths, which must be separated by `;`",
-            parts.collect::<Vec<_>>().join(";"),
-        ));
+            entries.join(";"),
+        );
     }
-    if let Some(root) = plain.trim_end_matches('/').strip_suffix('?') {
-        return Some(("has no `.lua` after its `?`", format!("{root}?.lua")));
+    if let Some(root) = unquoted.trim_end_matches('/').strip_suffix('?') {
+        return mistake("has no `.lua` after its `?`", format!("{root}?.lua"));
     }
-    if plain.contains('?') {
-        return (plain != entry).then(|| {
-            (
-                "has quotation marks or spaces, which Lua treats as part of the path",
-                plain.into(),
-            )
-        });
+    if unquoted.contains('?') {
+        if unquoted == entry {
+            return None;
+        }
+        return mistake(
+            "has quotation marks or spaces, which Lua treats as part of the path",
+            unquoted.into(),
+        );
     }
-    if plain.contains('*') {
-        return Some(("has `*` where Lua needs `?`", plain.replacen('*', "?", 1)));
+    if unquoted.contains('*') {
+        return mistake(
+            "has `*` where Lua needs `?`",
+            unquoted.replacen('*', "?", 1),
+        );
     }
+
     // The entry should name the folder that contains `kong/plugins`.
-    let root = plain
+    let root = unquoted
         .split_once("/kong/plugins")
-        .map_or(plain, |(root, _)| root)
+        .map_or(unquoted, |(root, _)| root)
         .trim_end_matches('/');
-    Some(("has no `?`", format!("{root}/?.lua")))
+    mistake("has no `?`", format!("{root}/?.lua"))
 }
 
-/// How Kong relates to the folder that its relative entries start from.
-pub fn runs(facts: &Facts) -> &'static str {
+/// Describes the folder that relative entries start from, for messages.
+pub fn describe_working_dir(facts: &Facts) -> &'static str {
     if facts.is_running() {
         "in which Kong runs"
     } else {
@@ -117,15 +141,15 @@ pub fn runs(facts: &Facts) -> &'static str {
 }
 
 /// Finds plugins that Kong can load only if it is started in its current folder.
-fn relative(facts: &Facts) -> Option<Finding> {
-    let found = facts
+fn check_relative_entries(facts: &Facts) -> Option<Finding> {
+    let relative_plugins = facts
         .plugins
         .iter()
         .filter_map(|(name, files)| Some((name.as_str(), files.relative.as_ref()?)));
-    let (names, entries): (Vec<&str>, Vec<&String>) = found.unzip();
+    let (names, entries): (Vec<&str>, Vec<&String>) = relative_plugins.unzip();
     let entry = entries.first()?;
     let directory = facts.directory.display();
-    let spelled = kctl_node_agent::gateway::installation::resolve::absolute(
+    let absolute_path = kctl_node_agent::gateway::installation::resolve::absolute(
         lua_path(facts),
         &facts.directory,
     );
@@ -133,13 +157,13 @@ fn relative(facts: &Facts) -> Option<Finding> {
         "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",
         names.join(", "),
         plural::verb(names.len(), "are"),
-        runs(facts),
-        place(facts)
+        describe_working_dir(facts),
+        describe_setting(facts)
     );
     Some(
         Finding::warning(Code::LUA_PATH_RELATIVE, message)
             .detail("Kong does not start from any other folder, for example as a service")
-            .fix(write(facts, &format!("{spelled};;"))),
+            .fix(advise_new_path(facts, &format!("{absolute_path};;"))),
     )
 }
 
@@ -149,7 +173,7 @@ mod tests {
 
     #[test]
     fn malformed_entries_are_corrected() {
-        for (entry, right) in [
+        for (entry, correction) in [
             ("/opt/lua", Some("/opt/lua/?.lua")),
             ("/opt/lua/", Some("/opt/lua/?.lua")),
             ("/opt/lua/kong/plugins", Some("/opt/lua/?.lua")),
@@ -171,8 +195,10 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(
-                diagnose_entry(entry).map(|(_, new)| new).as_deref(),
-                right,
+                diagnose_entry(entry)
+                    .map(|mistake| mistake.correction)
+                    .as_deref(),
+                correction,
                 "{entry}"
             );
         }

@@ -1,34 +1,41 @@
-//! Finds plugins that are on the node, but not where Kong looks for them.
+//! Explains why Kong misses a plugin that is on the node: its name in the list is spelled differently,
+//! a folder stands where a Lua file should be, or its files are off the Lua path.
 
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 
 use super::lua_path;
-use crate::facts::Files;
+use crate::facts::PluginFiles;
 use crate::spelling::is_folder_of;
 use crate::{Facts, Finding, Repair, origin};
 
 /// Why a listed plugin does not load although files of it are on the node; `None` if there are none.
-pub fn miss(facts: &Facts, name: &str) -> Option<Finding> {
-    let files = facts.plugins.get(name).filter(|files| !are_whole(files))?;
-    alike(facts, name, files).or_else(|| misplaced(facts, name))
+pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
+    let files = facts
+        .plugins
+        .get(name)
+        .filter(|files| !are_complete(files))?;
+    check_name(facts, name, files).or_else(|| diagnose_files(facts, name))
 }
 
-/// The same as [`miss`], but for a plugin that may not be listed.
-pub fn misplaced(facts: &Facts, name: &str) -> Option<Finding> {
-    let files = facts.plugins.get(name).filter(|files| !are_whole(files))?;
+/// Like [`diagnose_listed_plugin`], but without the check of the name, for a plugin that may not be listed.
+pub fn diagnose_files(facts: &Facts, name: &str) -> Option<Finding> {
+    let files = facts
+        .plugins
+        .get(name)
+        .filter(|files| !are_complete(files))?;
     if files.folders.is_empty() {
-        return Some(elsewhere(facts, name, files.elsewhere.as_ref()?));
+        return Some(report_wrong_folder(facts, name, files.elsewhere.as_ref()?));
     }
-    Some(folder(name, files))
+    Some(report_folders(name, files))
 }
 
-fn are_whole(files: &Files) -> bool {
+fn are_complete(files: &PluginFiles) -> bool {
     files.folders.is_empty() && !files.handlers.is_empty() && !files.schemas.is_empty()
 }
 
-fn folder(name: &str, files: &Files) -> Finding {
+fn report_folders(name: &str, files: &PluginFiles) -> Finding {
     let paths: Vec<String> = files
         .folders
         .iter()
@@ -47,30 +54,35 @@ fn folder(name: &str, files: &Files) -> Finding {
         .fix(format!("rmdir {}, then put the file there; for a mount, create the file on the host and re-create the container", paths.join(" ")))
 }
 
-fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
-    let alike = files.alike.as_ref().filter(|alike| alike.same)?;
-    let right = &alike.name;
+fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
+    let similar_name = files
+        .similar_name
+        .as_ref()
+        .filter(|similar_name| similar_name.same)?;
+    let right_name = &similar_name.name;
     let key = facts.key();
-    let message =
-        format!("there is no plugin `{name}`, which `{key}` lists, but `{right}` is installed");
+    let message = format!(
+        "there is no plugin `{name}`, which `{key}` lists, but `{right_name}` is installed"
+    );
     let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
 
-    let listed = facts
+    let editable_conf = facts
         .conf()
         .filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
-    let Some(conf) = listed else {
+    let Some(conf) = editable_conf else {
         return Some(finding.fix(format!(
-            "replace `{name}` with `{right}` where the list is set, then restart Kong"
+            "replace `{name}` with `{right_name}` where the list is set, then restart Kong"
         )));
     };
 
-    let covered = facts.dialect.expanded(&conf.names).contains(right);
-    let add = if covered {
+    // If the list has the right name too, only the wrong one has to go.
+    let is_listed = facts.dialect.expanded(&conf.names).contains(right_name);
+    let add = if is_listed {
         Vec::new()
     } else {
-        vec![right.clone()]
+        vec![right_name.clone()]
     };
     let corrected = conf
         .names
@@ -88,108 +100,141 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     }))
 }
 
-fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
+/// Reports a plugin whose files are in `actual_dir`, where Lua does not look.
+fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> Finding {
     // The list may contain the name of the rock, and the folder have the plugin's own name.
-    let folder = there
+    let folder = actual_dir
         .file_name()
         .and_then(|name| name.to_str())
-        .unwrap_or(listed);
-    let is_rock = folder.len() < listed.len() && is_folder_of(folder, listed);
-    let name = if is_rock { folder } else { listed };
-    let path = lua_path::mended(origin::lua_path(facts));
-    let place = there.display();
-    let wanted = looked_in(&path, &facts.directory, name, there);
+        .unwrap_or(listed_name);
+    let is_rock_name = folder.len() < listed_name.len() && is_folder_of(folder, listed_name);
+    let name = if is_rock_name { folder } else { listed_name };
+    let path = lua_path::correct_path(origin::lua_path(facts));
+    let place = actual_dir.display();
+    let expected_dir = find_expected_dir(&path, &facts.directory, name, actual_dir);
 
-    let message = match &wanted {
-        Some(wanted) if wanted != there => {
+    let message = match &expected_dir {
+        Some(expected_dir) if expected_dir != actual_dir => {
             format!(
-                "the files of {listed} are in {place}, but Kong looks for them in {}",
-                wanted.display()
+                "the files of {listed_name} are in {place}, but Kong looks for them in {}",
+                expected_dir.display()
             )
         }
         _ => {
             format!(
-                "the files of {listed} are in {place}, which is not covered by {}",
-                lua_path::place(facts)
+                "the files of {listed_name} are in {place}, which is not covered by {}",
+                lua_path::describe_setting(facts)
             )
         }
     };
 
-    let mut cure = cure(facts, &path, name, there, wanted.as_deref());
-    if is_rock {
-        cure = format!(
-            "replace `{listed}` with `{name}` in `{}`; {cure}",
+    let mut fix = suggest_fix(facts, &path, name, actual_dir, expected_dir.as_deref());
+    if is_rock_name {
+        fix = format!(
+            "replace `{listed_name}` with `{name}` in `{}`; {fix}",
             facts.key()
         );
     }
 
     let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message)
-        .about(listed)
-        .fix(cure);
+        .about(listed_name)
+        .fix(fix);
     if !path.split(';').any(|entry| entry.starts_with('.')) {
         return finding;
     }
     finding.detail(format!(
         "relative entries of the path start from {}, {}",
         facts.directory.display(),
-        lua_path::runs(facts)
+        lua_path::describe_working_dir(facts)
     ))
 }
 
 /// `kong/plugins/NAME` below the entry of the Lua path that is nearest to the files. Ignores the entries for kctl's own
 /// releases, and Kong's default entries below `/`.
-fn looked_in(path: &str, directory: &Path, name: &str, there: &Path) -> Option<PathBuf> {
-    let common = |root: &Path| {
-        root.components()
-            .zip(there.components())
-            .take_while(|(a, b)| a == b)
-            .count()
-    };
-    let roots = path.split(';').filter_map(|entry| {
-        let root = entry
+fn find_expected_dir(
+    path: &str,
+    directory: &Path,
+    name: &str,
+    actual_dir: &Path,
+) -> Option<PathBuf> {
+    let mut roots = Vec::new();
+    for entry in path.split(';') {
+        let Some(root) = entry
             .strip_suffix("?.lua")
-            .filter(|root| !root.contains('?'))?;
+            .filter(|root| !root.contains('?'))
+        else {
+            continue;
+        };
         let folder = directory.join(root.trim_start_matches("./"));
-        let is_own = folder
+        let is_link_dir = folder
             .parent()
             .is_some_and(|parent| parent.ends_with("gen"));
-        (!is_own && (root.starts_with('/') || common(&folder) > 1)).then_some(folder)
-    });
-    let nearest = roots.max_by_key(|root| common(root))?;
+        // Any two absolute paths share the component `/`.
+        let is_related = root.starts_with('/') || count_shared_components(&folder, actual_dir) > 1;
+        if is_related && !is_link_dir {
+            roots.push(folder);
+        }
+    }
+    let nearest = roots
+        .into_iter()
+        .max_by_key(|root| count_shared_components(root, actual_dir))?;
     Some(nearest.join("kong/plugins").join(name))
 }
 
+fn count_shared_components(one: &Path, other: &Path) -> usize {
+    one.components()
+        .zip(other.components())
+        .take_while(|(a, b)| a == b)
+        .count()
+}
+
 /// Advises a new Lua path if the files have the layout that Lua needs, else the command that moves them.
-fn cure(facts: &Facts, path: &str, name: &str, there: &Path, wanted: Option<&Path>) -> String {
-    let with = |root: &Path| {
-        let entry = format!("{}/?.lua", root.display().to_string().trim_end_matches('/'));
-        let mut entries: Vec<&str> = path.split(';').filter(|entry| !entry.is_empty()).collect();
-        if !entries.contains(&entry.as_str()) {
-            entries.insert(0, &entry);
-        }
-        entries.join(";") + ";;"
-    };
-    let move_to = |folder: &Path| {
-        let from = there.display();
-        let to = folder.display();
-        format!("mkdir -p {to} && mv {from}/* {to}/")
-    };
-    let root = there
+fn suggest_fix(
+    facts: &Facts,
+    path: &str,
+    name: &str,
+    actual_dir: &Path,
+    expected_dir: Option<&Path>,
+) -> String {
+    let root = actual_dir
         .ancestors()
         .nth(3)
-        .filter(|root| there == root.join("kong/plugins").join(name));
+        .filter(|root| actual_dir == root.join("kong/plugins").join(name));
     if let Some(root) = root {
-        return lua_path::write(facts, &with(root));
+        return lua_path::advise_new_path(facts, &prepend_root(path, root));
     }
-    match wanted {
-        Some(wanted) if !wanted.starts_with(there) => {
-            format!("{} && {}", move_to(wanted), facts.load_command())
+    match expected_dir {
+        Some(expected_dir) if !expected_dir.starts_with(actual_dir) => {
+            format!(
+                "{} && {}",
+                move_command(actual_dir, expected_dir),
+                facts.load_command()
+            )
         }
         // The path leads into the plugin's own folder, or to no folder near the files.
         _ => {
-            let root = there.parent().unwrap_or(Path::new("/"));
-            let moved = move_to(&root.join("kong/plugins").join(name));
-            format!("{moved}; then {}", lua_path::write(facts, &with(root)))
+            let root = actual_dir.parent().unwrap_or(Path::new("/"));
+            let command = move_command(actual_dir, &root.join("kong/plugins").join(name));
+            format!(
+                "{command}; then {}",
+                lua_path::advise_new_path(facts, &prepend_root(path, root))
+            )
         }
     }
+}
+
+/// The Lua path with an entry for `root` at its front, unless it has one.
+fn prepend_root(path: &str, root: &Path) -> String {
+    let entry = format!("{}/?.lua", root.display().to_string().trim_end_matches('/'));
+    let mut entries: Vec<&str> = path.split(';').filter(|entry| !entry.is_empty()).collect();
+    if !entries.contains(&entry.as_str()) {
+        entries.insert(0, &entry);
+    }
+    entries.join(";") + ";;"
+}
+
+fn move_command(from: &Path, to: &Path) -> String {
+    let from = from.display();
+    let to = to.display();
+    format!("mkdir -p {to} && mv {from}/* {to}/")
 }

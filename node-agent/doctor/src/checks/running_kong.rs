@@ -6,56 +6,62 @@ use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
+use kctl_shared::spec::Failure;
 
 use crate::facts::RecentLuaErrors;
 use crate::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     if !facts.is_running() {
-        return found;
+        return findings;
     }
-    found.extend(reload(facts));
-    found.extend(workers(facts));
-    found.extend(crashes(facts));
+    findings.extend(check_last_reload(facts));
+    findings.extend(check_worker_init(facts));
+    findings.extend(check_crashes(facts));
+
     // Without its database Kong fails all other checks, whatever its plugins do.
-    let root_failure = facts.api.root.as_ref().and_then(|root| root.as_ref().err());
-    let running_failure = if facts.api.root.is_some() {
-        root_failure
-    } else {
-        facts.database.trouble.as_ref()
-    };
-    if let Some(outage) =
-        running_failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE)
-    {
-        found.extend(
-            facts
-                .database
-                .trouble
-                .is_none()
-                .then(|| Finding::of(outage)),
-        );
-        return found;
+    if let Some(outage) = find_database_outage(facts) {
+        // The check of the database reports its own trouble.
+        if facts.database.trouble.is_none() {
+            findings.push(Finding::of(outage));
+        }
+        return findings;
     }
-    found.extend(stale(facts));
-    found.extend(facts.thrown.values().map(|thrown| throws(facts, thrown)));
-    found.extend(admin(facts));
-    found.extend(ready(facts));
-    found
+
+    findings.extend(check_plugins_iterator(facts));
+    findings.extend(
+        facts
+            .lua_errors
+            .values()
+            .map(|errors| report_lua_errors(facts, errors)),
+    );
+    findings.extend(check_admin_api(facts));
+    findings.extend(check_readiness(facts));
+    findings
 }
 
-fn reload(facts: &Facts) -> Option<Finding> {
-    let words = facts
+/// Finds out whether the running Kong lacks its database. Its Admin API knows best, if it has one.
+fn find_database_outage(facts: &Facts) -> Option<&Failure> {
+    let failure = match &facts.api.root {
+        Some(answer) => answer.as_ref().err(),
+        None => facts.database.trouble.as_ref(),
+    };
+    failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE)
+}
+
+fn check_last_reload(facts: &Facts) -> Option<Finding> {
+    let logged_error = facts
         .log
         .refused
         .as_ref()
         .or(facts.log.emergency.as_ref())?;
-    let code = kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN);
+    let code = kong_messages::load_failure_code(logged_error, Code::RELOAD_NOT_TAKEN);
     let mut finding = Finding::error(
         Code::RELOAD_NOT_TAKEN,
         "Kong rejected the last reload and still runs the previous configuration",
     )
-    .says(words)
+    .says(logged_error)
     .fix(facts.then_load("fix the cause"))
     .repair(Repair::Load);
     if code != Code::RELOAD_NOT_TAKEN {
@@ -64,10 +70,10 @@ fn reload(facts: &Facts) -> Option<Finding> {
     Some(finding)
 }
 
-fn workers(facts: &Facts) -> Option<Finding> {
-    let words = facts.log.worker_init.as_ref()?;
-    if words.contains("is in use but not enabled") {
-        let name = subject(words);
+fn check_worker_init(facts: &Facts) -> Option<Finding> {
+    let logged_error = facts.log.worker_init.as_ref()?;
+    if logged_error.contains("is in use but not enabled") {
+        let name = subject(logged_error);
         let finding = Finding::error(
             Code::IN_USE_NOT_ENABLED,
             "a plugin is in use but not enabled, so all workers started with errors",
@@ -77,7 +83,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
                 subject: name.clone(),
                 ..finding
             }
-            .says(words)
+            .says(logged_error)
             .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.key()))))
             .repair(match name {
                 Some(name) => Repair::List {
@@ -93,29 +99,29 @@ fn workers(facts: &Facts) -> Option<Finding> {
         Code::INIT_WORKER_FAILED,
         "init_worker of a plugin failed, so all workers started with errors",
     )
-    .says(words)
+    .says(logged_error)
     .fix(format!(
         "fix the plugin that Kong names and reload, or remove it from `{}`",
         facts.key()
     ));
-    let finding = if loads_now(facts) {
+    let finding = if would_reload_succeed(facts) {
         finding.repair(Repair::Load)
     } else {
         finding
     };
     Some(Finding {
-        subject: subject(words),
+        subject: subject(logged_error),
         ..finding
     })
 }
 
 /// Whether the files on disk load by now, so that a reload is enough.
-fn loads_now(facts: &Facts) -> bool {
+fn would_reload_succeed(facts: &Facts) -> bool {
     facts.refused.as_ref().is_some_and(Vec::is_empty)
 }
 
 /// Finds a node that no longer applies changes of plugin configurations.
-fn stale(facts: &Facts) -> Option<Finding> {
+fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
     let root = facts.root();
     let missing: Vec<&str> = root.map_or_else(Vec::new, |root| {
         root.enabled
@@ -124,10 +130,12 @@ fn stale(facts: &Facts) -> Option<Finding> {
             .map(String::as_str)
             .collect()
     });
-    if missing.is_empty() && (facts.log.stale.is_none() || root.is_some()) {
+    // The log counts only without an Admin API, which tells the present state.
+    let is_logged = root.is_none() && facts.log.stale.is_some();
+    if missing.is_empty() && !is_logged {
         return None;
     }
-    let what = if missing.is_empty() {
+    let plugins = if missing.is_empty() {
         "a plugin".to_owned()
     } else {
         missing.join(", ")
@@ -135,29 +143,28 @@ fn stale(facts: &Facts) -> Option<Finding> {
     let finding = Finding::error(
         Code::STALE_ITERATOR,
         format!(
-            "this node ignores all changes of plugin configurations: {what} is in use but not loaded here"
+            "this node ignores all changes of plugin configurations: {plugins} is in use but not loaded here"
         ),
     )
     .says(facts.log.stale.clone().unwrap_or_default())
     .detail("new or changed configurations of any plugin have no effect on this node")
-    .fix(format!("enable {what} on this node, or delete the configurations that use it"));
-    let listed = |name: &&str| {
-        facts
-            .conf()
-            .is_some_and(|conf| conf.names.iter().any(|n| n == name))
-    };
-    let finding = if loads_now(facts) && missing.iter().all(listed) {
-        finding.repair(Repair::Load)
-    } else {
-        finding
-    };
+    .fix(format!("enable {plugins} on this node, or delete the configurations that use it"));
+    let finding =
+        if would_reload_succeed(facts) && missing.iter().all(|name| facts.is_in_conf(name)) {
+            finding.repair(Repair::Load)
+        } else {
+            finding
+        };
     Some(match missing.as_slice() {
         [one] => finding.about(*one),
         _ => finding,
     })
 }
 
-fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) -> Finding {
+fn report_lua_errors(
+    facts: &Facts,
+    RecentLuaErrors { latest, count }: &RecentLuaErrors,
+) -> Finding {
     let UncaughtError {
         plugin,
         file,
@@ -179,7 +186,7 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
         )))
 }
 
-fn crashes(facts: &Facts) -> Option<Finding> {
+fn check_crashes(facts: &Facts) -> Option<Finding> {
     let last = facts.crashes.last()?;
     let workers = plural::count(facts.crashes.len(), "worker");
     let finding = Finding::error(
@@ -193,7 +200,7 @@ fn crashes(facts: &Facts) -> Option<Finding> {
     )
 }
 
-fn admin(facts: &Facts) -> Option<Finding> {
+fn check_admin_api(facts: &Facts) -> Option<Finding> {
     let failure = facts
         .api
         .root
@@ -201,51 +208,56 @@ fn admin(facts: &Facts) -> Option<Finding> {
         .and_then(|root| root.as_ref().err())
         .or(facts.api.status_failure.as_ref())?;
 
-    let mut finding = match failure.code {
-        Code::ADMIN_API_BROKEN => {
-            Finding::error(failure.code.clone(), "every request to the Admin API fails with an internal error").fix(format!(
-                "fix the api.lua that Kong names and reload, or remove the plugin from `{}`",
-                facts.key()
-            ))
-        }
+    let finding = match failure.code {
+        Code::ADMIN_API_BROKEN => report_broken_admin_api(facts, failure),
         Code::ADMIN_API_REFUSED => {
-            Finding::warning(failure.code.clone(), "Kong's API requires credentials, so checks were skipped")
+            let message = "Kong's API requires credentials, so checks were skipped";
+            let fix = "pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)";
+            Finding::warning(failure.code.clone(), message)
                 .detail(&failure.message)
-                .fix("pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)")
+                .fix(fix)
         }
         Code::ADMIN_API_UNTRUSTED => Finding::of(failure)
             .fix(facts.then_load("check the certificate's file and who listens there (ss -ltnp)")),
-        Code::CERTIFICATE_INVALID => Finding::of(failure).fix("pass a certificate and its key as PEM files"),
-        Code::ADMIN_TOKEN_UNREADABLE => Finding::of(failure).fix("put the token, and nothing else, into that file"),
+        Code::CERTIFICATE_INVALID => {
+            Finding::of(failure).fix("pass a certificate and its key as PEM files")
+        }
+        Code::ADMIN_TOKEN_UNREADABLE => {
+            Finding::of(failure).fix("put the token, and nothing else, into that file")
+        }
         _ => Finding::of(failure).fix("compare admin_listen with the open ports: ss -ltnp"),
     };
-
-    if failure.code == Code::ADMIN_API_BROKEN {
-        let words = facts
-            .log
-            .runtime
-            .clone()
-            .unwrap_or_else(|| failure.message.clone());
-        let tried = facts
-            .refused
-            .iter()
-            .flatten()
-            .find(|refused| refused.failure.code == failure.code);
-        let name = tried.and_then(|refused| refused.plugin.clone());
-        finding.subject = name.or_else(|| subject(&words));
-        finding = if facts.log.runtime.is_some() {
-            finding.says(words)
-        } else {
-            finding.because(failure)
-        };
-        if loads_now(facts) {
-            finding = finding.repair(Repair::Load);
-        }
-    }
     Some(finding)
 }
 
-fn ready(facts: &Facts) -> Option<Finding> {
+/// Reports an Admin API that the `api.lua` of a plugin has broken.
+fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
+    let message = "every request to the Admin API fails with an internal error";
+    let finding = Finding::error(failure.code.clone(), message).fix(format!(
+        "fix the api.lua that Kong names and reload, or remove the plugin from `{}`",
+        facts.key()
+    ));
+    let mut finding = match &facts.log.runtime {
+        Some(logged_error) => finding.says(logged_error),
+        None => finding.because(failure),
+    };
+
+    // Take the plugin from the scratch Kong's failure, or else from the error's text.
+    let mut load_failures = facts.refused.iter().flatten();
+    let error = facts.log.runtime.as_ref().unwrap_or(&failure.message);
+    finding.subject = load_failures
+        .find(|other| other.failure.code == failure.code)
+        .and_then(|other| other.plugin.clone())
+        .or_else(|| subject(error));
+
+    if would_reload_succeed(facts) {
+        finding.repair(Repair::Load)
+    } else {
+        finding
+    }
+}
+
+fn check_readiness(facts: &Facts) -> Option<Finding> {
     let Some(Readiness::NotReady(reason)) = &facts.api.readiness else {
         return None;
     };
@@ -256,7 +268,7 @@ fn ready(facts: &Facts) -> Option<Finding> {
                 "the node is draining: load balancers with health checks send it no requests",
             )
             .fix(format!("to end draining: {}", facts.reload_command()))
-            .repair_if_allowed(Repair::Load),
+            .repair_with_consent(Repair::Load),
         );
     }
     // Normal for a node without a database that has no configuration yet.

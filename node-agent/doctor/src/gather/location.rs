@@ -1,11 +1,13 @@
-//! Where a node's Kong is, and which settings it starts with.
+//! Tells the doctor where a node's Kong is, and which settings it starts with.
+//!
+//! The settings are kong.conf with the `KONG_…` variables that override it. A container may have only
+//! variables. Under `kctl node-agent run`, the doctor reads the copy of kong.conf that the agent edits.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::container::{self, EDITED};
@@ -20,7 +22,7 @@ use kctl_node_agent::gateway::process::{ProcessTree, start_command};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::HTTP;
+use super::HTTP_TIMEOUT;
 use crate::facts::ConfSource;
 
 /// The node to look at.
@@ -38,10 +40,10 @@ pub struct KongLocation {
     pub surroundings: Surroundings,
 }
 
-/// What the process that looks at the node knows about Kong's start.
+/// What the doctor's own process tells about how Kong is started.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// Its `KONG_…` variables.
+    /// The `KONG_…` variables of this process.
     variables: Variables,
     /// The user named no kong.conf, so Kong may have none.
     may_lack_conf: bool,
@@ -51,7 +53,7 @@ pub struct Surroundings {
 
 #[derive(Debug)]
 pub(super) struct Settings {
-    /// Must not be written back.
+    /// kong.conf with the variables merged in, so it must not be written back.
     pub file: ConfFile,
     /// The text that a person wrote.
     pub written: Vec<u8>,
@@ -60,6 +62,7 @@ pub(super) struct Settings {
 
 impl KongLocation {
     /// The Kong that this process would start, or the one of the `run` in its container. The caller may override each field.
+    // RENAME: detect
     pub fn here(
         conf: Option<PathBuf>,
         bin: PathBuf,
@@ -74,24 +77,29 @@ impl KongLocation {
             may_lack_conf: conf.is_none(),
             stderr_copy,
         };
-        let (conf, prefix, bin, nginx_conf) = match kong {
-            Some(kong) => (kong.conf, Some(kong.prefix), kong.bin, kong.nginx_conf),
-            None => (conf.unwrap_or_else(locate::conf), None, bin, None),
-        };
-        Self {
-            conf,
-            prefix,
-            bin,
-            nginx_conf,
-            credentials,
-            limit,
-            surroundings,
+        match kong {
+            Some(kong) => Self {
+                conf: kong.conf,
+                prefix: Some(kong.prefix),
+                bin: kong.bin,
+                nginx_conf: kong.nginx_conf,
+                credentials,
+                limit,
+                surroundings,
+            },
+            None => Self {
+                conf: conf.unwrap_or_else(locate::conf),
+                prefix: None,
+                bin,
+                nginx_conf: None,
+                credentials,
+                limit,
+                surroundings,
+            },
         }
     }
 
-    /// The file, with the variables that override it as further lines.
-    ///
-    /// Beside a running Kong that has a file, the variables of this process may not be Kong's. Its prefix shows those.
+    /// Reads kong.conf, and adds the variables that override it as further lines.
     pub(super) fn settings(
         &self,
         grammar: Grammar,
@@ -103,8 +111,8 @@ impl KongLocation {
             may_lack_conf,
             stderr_copy,
         } = &self.surroundings;
-        let is_copy = stderr_copy.is_some();
-        let mut file = match ConfFile::read_named(&self.conf, grammar) {
+        let is_under_run = stderr_copy.is_some();
+        let file = match ConfFile::read_named(&self.conf, grammar) {
             Err(error)
                 if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() =>
             {
@@ -113,14 +121,15 @@ impl KongLocation {
             file => file?,
         };
         file.check_open_to(|| cli.identity.clone())?;
+
         // A container that has no file takes its settings from the variables of every process in it.
-        let is_container = is_copy || (file.is_new && cli.identity.source == Source::Guess);
+        let is_container = is_under_run || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
         } else {
             cli.identity.without_roots(variables)
         };
-        let mut source = if file.is_new || is_copy {
+        let source = if file.is_new || is_under_run {
             ConfSource::Environment
         } else {
             ConfSource::File
@@ -130,38 +139,52 @@ impl KongLocation {
         } else {
             Vec::new()
         };
-
-        let counts = |_: &KongConf| source == ConfSource::Environment || !is_running;
-        if let Some(mut conf) = file.conf.as_conf().cloned().filter(counts) {
-            for (name, value) in variables
-                .iter()
-                .filter(|(_, value)| !value.trim().is_empty())
-            {
-                let key = name.trim_start_matches("KONG_").to_lowercase();
-                let is_list = EDITED.contains(&key.as_str());
-                // The copy has these with kctl's additions.
-                if is_copy && (is_list || conf.own_nginx_keys().contains(&key)) {
-                    continue;
-                }
-                if is_list && source == ConfSource::File {
-                    source = ConfSource::Both;
-                }
-                let value: String = if is_list {
-                    value.lines().map(str::trim).collect()
-                } else {
-                    value.clone()
-                };
-                conf = conf.with_value(&key, &value).unwrap_or(conf);
-            }
-            (file.text, file.conf) = (conf.text().to_vec(), NodeConf::Conf(conf));
-        }
-        Ok(Settings {
+        let mut settings = Settings {
             file,
             written,
             source,
-        })
+        };
+
+        // Beside a running Kong that has a file, the variables of this process may not be Kong's. Its
+        // prefix shows those.
+        if source == ConfSource::Environment || !is_running {
+            self.merge_variables(&mut settings, &variables);
+        }
+        Ok(settings)
     }
 
+    fn merge_variables(&self, settings: &mut Settings, variables: &Variables) {
+        let Some(mut conf) = settings.file.conf.as_conf().cloned() else {
+            return;
+        };
+        let is_under_run = self.surroundings.stderr_copy.is_some();
+        for (name, value) in variables {
+            if value.trim().is_empty() {
+                continue;
+            }
+            let key = name.trim_start_matches("KONG_").to_lowercase();
+            let is_list = EDITED.contains(&key.as_str());
+            // The agent's copy has these values already, with kctl's additions.
+            if is_under_run && (is_list || conf.own_nginx_keys().contains(&key)) {
+                continue;
+            }
+
+            if is_list && settings.source == ConfSource::File {
+                settings.source = ConfSource::Both;
+            }
+            // Kong accepts a list over several lines in a variable.
+            let value: String = if is_list {
+                value.lines().map(str::trim).collect()
+            } else {
+                value.clone()
+            };
+            conf = conf.with_value(&key, &value).unwrap_or(conf);
+        }
+        settings.file.text = conf.text().to_vec();
+        settings.file.conf = NodeConf::Conf(conf);
+    }
+
+    /// Finds the user that Kong's commands have to run as.
     pub(crate) fn identity(&self, prefix: &Path) -> Arc<Identity> {
         let clues = Clues {
             bin: &self.bin,
@@ -189,31 +212,36 @@ impl KongLocation {
         }
     }
 
+    /// Kong's prefix: from the user's option, `KONG_PREFIX`, kong.conf, or else the default.
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {
-        let written = || {
-            let conf = ConfFile::read(&self.conf, grammar).ok()?;
-            let key = if matches!(grammar, Grammar::Yml(_)) {
-                "nginx_working_dir"
-            } else {
-                "prefix"
-            };
-            conf.conf
-                .get(key)
-                .filter(|p| p.starts_with('/'))
-                .map(PathBuf::from)
-        };
         let variable = self
             .surroundings
             .variables
             .get("KONG_PREFIX")
             .and_then(|prefix| std::path::absolute(prefix).ok());
-        let prefix = self.prefix.clone().or(variable).or_else(written);
+        let prefix = self
+            .prefix
+            .clone()
+            .or(variable)
+            .or_else(|| self.read_prefix_from_conf(grammar));
         let prefix = prefix.unwrap_or_else(|| locate::PREFIX.into());
-        // nginx's title has no slash at the end.
+        // Drop a slash at the end, because nginx's process title has none.
         prefix.components().collect()
     }
 
+    fn read_prefix_from_conf(&self, grammar: Grammar) -> Option<PathBuf> {
+        let file = ConfFile::read(&self.conf, grammar).ok()?;
+        let key = match grammar {
+            Grammar::Yml(_) => "nginx_working_dir",
+            Grammar::Conf(_) => "prefix",
+        };
+        file.conf
+            .get(key)
+            .filter(|prefix| prefix.starts_with('/'))
+            .map(PathBuf::from)
+    }
+
     pub(super) fn admin_api(&self, env: &KongEnv) -> Option<AdminApi> {
-        AdminApi::admin(env, &self.credentials, HTTP)
+        AdminApi::admin(env, &self.credentials, HTTP_TIMEOUT)
     }
 }

@@ -4,33 +4,35 @@ use kctl_node_agent::gateway::installation::resolve::resolve;
 
 use crate::facts::Facts;
 
-/// Fills in the lines that lead to them. Runs after the search for the plugins' files.
-pub fn look(facts: &mut Facts) {
+/// Records for each missing plugin the overridden line that leads to its files. Call it after the
+/// search for the plugins' files.
+pub fn gather(facts: &mut Facts) {
     let Some(Ok(conf)) = &mut facts.conf else {
         return;
     };
-    let repeated = conf
+    let duplicate_keys = conf
         .text
         .as_ref()
         .map(|text| text.repeated())
         .unwrap_or_default();
-    let Some(paths) = repeated
+    let Some(lua_paths) = duplicate_keys
         .iter()
-        .find(|repeated| repeated.key == "lua_package_path")
+        .find(|duplicate| duplicate.key == "lua_package_path")
     else {
         return;
     };
-    let through = |name: &String| {
+
+    for (name, files) in &facts.plugins {
+        if !files.handlers.is_empty() {
+            continue;
+        }
         let module = format!("kong.plugins.{name}.handler");
-        let leads = paths
+        let setting = lua_paths
             .settings
             .iter()
-            .find(|path| resolve(&path.value, &facts.directory, &module).is_some())?;
-        Some((name.clone(), leads.lines.start))
-    };
-    let missing = facts
-        .plugins
-        .iter()
-        .filter(|(_, files)| files.handlers.is_empty());
-    conf.lost = missing.filter_map(|(name, _)| through(name)).collect();
+            .find(|setting| resolve(&setting.value, &facts.directory, &module).is_some());
+        if let Some(setting) = setting {
+            conf.lost.insert(name.clone(), setting.lines.start);
+        }
+    }
 }

@@ -11,7 +11,7 @@ use kctl_node_agent::gateway::process::ProcessTree;
 use crate::facts::RecentLuaErrors;
 use crate::log;
 
-/// The errors by plugin.
+/// Counts the errors of each plugin, and keeps the latest one.
 pub fn read(
     logs: &[PathBuf],
     env: &KongEnv,
@@ -28,36 +28,42 @@ pub fn read(
         .map(handler)
         .collect();
 
-    let mut found = BTreeMap::<String, RecentLuaErrors>::new();
+    let mut errors_by_plugin = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
-        let (text, idle) = error_log::tail(path, log::TAIL);
-        let errors = error_log::recent(&text, idle)
+        let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
+        let errors = error_log::recent(&text, log_idle_time)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
             .filter(|error| {
                 !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid)
             });
         for latest in errors {
-            let count = found.get(&latest.plugin).map_or(0, |thrown| thrown.count) + 1;
-            found.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
+            let count = errors_by_plugin
+                .get(&latest.plugin)
+                .map_or(0, |errors| errors.count)
+                + 1;
+            errors_by_plugin.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
         }
     }
-    found
+    errors_by_plugin
 }
 
-/// Oldest first, and none from before the last reload.
-pub fn crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
-    let mut found = Vec::new();
-    for (text, idle) in logs.iter().map(|path| error_log::tail(path, log::TAIL)) {
-        let recent: Vec<_> = error_log::recent(&text, idle).collect();
+/// Finds the crashes of workers since the last reload, oldest first.
+pub fn read_crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
+    let mut crashes = Vec::new();
+    for (text, log_idle_time) in logs
+        .iter()
+        .map(|path| error_log::tail(path, log::TAIL_BYTES))
+    {
+        let recent: Vec<_> = error_log::recent(&text, log_idle_time).collect();
         let since_reload = recent
             .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))
             .next()
             .unwrap_or_default();
-        found.extend(
+        crashes.extend(
             since_reload
                 .iter()
                 .filter_map(|entry| error_log::crash(entry, master)),
         );
     }
-    found
+    crashes
 }

@@ -9,23 +9,25 @@ use std::time::{Duration, Instant};
 use kctl_node_agent::durable::sorted_entries;
 use kctl_node_agent::guarded;
 
-use super::plugins::real;
+use super::plugins::real_path;
 use crate::spelling::is_folder_of;
 
 /// Limits of the search: folders below each starting folder, and time for all.
-const MOST_FOLDERS: usize = 2000;
-const LONGEST: Duration = Duration::from_secs(2);
+const MAX_FOLDERS: usize = 2000;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How deep to search below each starting folder.
-const DEPTH: usize = 7;
+const MAX_DEPTH: usize = 7;
+/// A search starts at a likely folder and at its parents, so many folders in all.
+const START_LEVELS: usize = 4;
 /// Top-level folders that are small enough to search.
-const SHARED: [&str; 2] = ["/opt", "/srv"];
+const SEARCHABLE_TOP_DIRS: [&str; 2] = ["/opt", "/srv"];
 /// The largest schema that is read to find the plugin's name.
-const MOST_BYTES: u64 = 1 << 16;
+const MAX_SCHEMA_BYTES: u64 = 1 << 16;
 /// Where LuaRocks puts modules for a Lua that is not Kong's.
 const OTHER_LUAS: [&str; 2] = ["/usr/local/share/lua", "/usr/share/lua"];
 
 /// The `kong/plugins` of each entry of the Lua path.
-fn shelves(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
+fn plugins_dirs(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
     let roots = lua_path
         .split(';')
         .filter_map(|entry| entry.strip_suffix("?.lua"));
@@ -33,21 +35,22 @@ fn shelves(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Names of all plugins on the Lua path.
-pub fn installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
-    let folders = shelves(lua_path, directory).flat_map(|shelf| below(&shelf));
-    let whole = folders.filter(|folder| folder.join("handler.lua").is_file());
-    whole
+pub fn list_installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
+    let folders =
+        plugins_dirs(lua_path, directory).flat_map(|plugins_dir| list_subfolders(&plugins_dir));
+    let with_handler = folders.filter(|folder| folder.join("handler.lua").is_file());
+    with_handler
         .filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned()))
         .collect()
 }
 
 /// The folder in which Lua looks for the handler of plugin `name`, and the names of the files in it.
-pub fn without_handler(
+pub fn find_folder_without_handler(
     name: &str,
     lua_path: &str,
     directory: &Path,
 ) -> Option<(PathBuf, Vec<String>)> {
-    let mut folders = shelves(lua_path, directory).map(|shelf| shelf.join(name));
+    let mut folders = plugins_dirs(lua_path, directory).map(|plugins_dir| plugins_dir.join(name));
     let folder = folders.find(|folder| folder.is_dir())?;
     let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries
@@ -59,81 +62,98 @@ pub fn without_handler(
 
 /// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the folder of kong.conf),
 /// and their parents.
-pub fn around(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
+pub fn choose_start_dirs(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
     let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
     // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner keeps plugins.
-    let (default, chosen): (Vec<_>, Vec<_>) = roots.partition(|root| matches!(*root, "" | "./"));
-    let chosen = chosen.iter().map(|root| (directory.join(root), 0));
-    let others = [conf].into_iter().chain(default.first().map(|_| directory));
+    let (default_roots, custom_roots): (Vec<_>, Vec<_>) =
+        roots.partition(|root| matches!(*root, "" | "./"));
+    // Each root has a rank, which grows by one for each step to a parent.
+    let mut ranked_roots: Vec<(PathBuf, usize)> = custom_roots
+        .iter()
+        .map(|root| (directory.join(root), 0))
+        .collect();
+    ranked_roots.push((conf.to_owned(), 1));
+    if !default_roots.is_empty() {
+        ranked_roots.push((directory.to_owned(), 1));
+    }
 
-    let is_shared = |folder: &Path| SHARED.iter().any(|shared| folder == Path::new(shared));
-    let mut found: Vec<(PathBuf, usize)> = Vec::new();
-    for (root, offset) in chosen.chain(others.map(|root| (root.to_owned(), 1))) {
-        for (folder, distance) in root.ancestors().take(4).zip(offset..) {
-            let is_small = folder.components().count() > 2 || is_shared(folder);
-            if is_small && folder.is_dir() && found.iter().all(|(known, _)| known != folder) {
-                found.push((folder.components().collect(), distance));
+    let mut starts: Vec<(PathBuf, usize)> = Vec::new();
+    for (root, root_rank) in ranked_roots {
+        for (level, folder) in root.ancestors().take(START_LEVELS).enumerate() {
+            let rank = root_rank + level;
+            // `/` and most folders right below it are too large to search.
+            let is_small = folder.components().count() > 2 || is_searchable_top_dir(folder);
+            if is_small && folder.is_dir() && starts.iter().all(|(known, _)| known != folder) {
+                starts.push((folder.components().collect(), rank));
             }
         }
     }
 
-    found.sort_by_key(|(folder, distance)| (is_shared(folder), *distance));
-    found.into_iter().map(|(folder, _)| folder).collect()
+    starts.sort_by_key(|(folder, rank)| (is_searchable_top_dir(folder), *rank));
+    starts.into_iter().map(|(folder, _)| folder).collect()
 }
 
-/// Searches for the folder with the files of plugin `name`. It finishes each folder of `begin` before the next, which
-/// may contain other installations.
+fn is_searchable_top_dir(folder: &Path) -> bool {
+    SEARCHABLE_TOP_DIRS
+        .iter()
+        .any(|shared| folder == Path::new(shared))
+}
+
+/// Searches breadth-first for the folder with the files of plugin `name`. It finishes each of the
+/// `start_dirs` before the next, which may contain other installations.
 #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
-    let until = Instant::now() + LONGEST;
-    let mut seen = BTreeSet::new();
-    for start in begin {
-        let most = seen.len() + MOST_FOLDERS;
-        let mut open = VecDeque::from([(start.clone(), DEPTH)]);
-        while let Some((folder, depth)) = open.pop_front() {
-            if seen.len() >= most || Instant::now() > until {
+pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
+    let deadline = Instant::now() + SEARCH_TIMEOUT;
+    let mut visited = BTreeSet::new();
+    for start in start_dirs {
+        let visit_limit = visited.len() + MAX_FOLDERS;
+        let mut queue = VecDeque::from([(start.clone(), MAX_DEPTH)]);
+        while let Some((folder, depth)) = queue.pop_front() {
+            if visited.len() >= visit_limit || Instant::now() > deadline {
                 break;
             }
-            if !seen.insert(real(&folder)) {
+            if !visited.insert(real_path(&folder)) {
                 continue;
             }
             if is_plugin(&folder, name) {
                 return Some(folder);
             }
             if depth > 0 {
-                open.extend(below(&folder).into_iter().map(|folder| (folder, depth - 1)));
+                queue.extend(
+                    list_subfolders(&folder)
+                        .into_iter()
+                        .map(|folder| (folder, depth - 1)),
+                );
             }
         }
     }
 
-    let of_trees = |tree: PathBuf| tree.join("kong/plugins").join(name);
     other_trees()
         .into_iter()
-        .map(of_trees)
+        .map(|tree| tree.join("kong/plugins").join(name))
         .find(|folder| is_plugin(folder, name))
 }
 
 fn is_plugin(folder: &Path, name: &str) -> bool {
     let has = |file: &str| folder.join(file).is_file();
-    let called = folder
+    let folder_name = folder
         .file_name()
         .and_then(|n| n.to_str())
         .unwrap_or_default();
     (has("handler.lua") || has("handler/init.lua"))
-        && (is_folder_of(called, name) || says(&folder.join("schema.lua"), name))
+        && (is_folder_of(folder_name, name) || schema_has_name(&folder.join("schema.lua"), name))
 }
 
 /// Whether a schema names the plugin, whose folder may have any name.
-fn says(schema: &Path, name: &str) -> bool {
-    let small = fs::metadata(schema).is_ok_and(|m| m.len() <= MOST_BYTES);
-    let text = small
-        .then(|| guarded::read_to_string(schema).ok())
-        .flatten()
-        .unwrap_or_default();
-    let flat: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+fn schema_has_name(schema: &Path, name: &str) -> bool {
+    if !fs::metadata(schema).is_ok_and(|metadata| metadata.len() <= MAX_SCHEMA_BYTES) {
+        return false;
+    }
+    let text = guarded::read_to_string(schema).unwrap_or_default();
+    let compact_text: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     // The plugin's own name comes first in its schema.
-    flat.split_once("name=").is_some_and(|(_, rest)| {
+    compact_text.split_once("name=").is_some_and(|(_, rest)| {
         let rest = rest.trim_start_matches(['"', '\'']);
         rest.strip_prefix(name)
             .is_some_and(|rest| rest.starts_with(['"', '\'']))
@@ -141,7 +161,7 @@ fn says(schema: &Path, name: &str) -> bool {
 }
 
 /// Subfolders that may contain plugins, without the releases that kctl manages.
-fn below(folder: &Path) -> Vec<PathBuf> {
+fn list_subfolders(folder: &Path) -> Vec<PathBuf> {
     if ["gen", "store", "staging"]
         .iter()
         .all(|own| folder.join(own).is_dir())
@@ -160,8 +180,10 @@ fn below(folder: &Path) -> Vec<PathBuf> {
 
 /// Trees that LuaRocks installs into for another Lua, or with `--local`.
 fn other_trees() -> Vec<PathBuf> {
-    let luas = OTHER_LUAS.iter().flat_map(|place| below(Path::new(place)));
-    let homes = below(Path::new("/home"))
+    let luas = OTHER_LUAS
+        .iter()
+        .flat_map(|place| list_subfolders(Path::new(place)));
+    let homes = list_subfolders(Path::new("/home"))
         .into_iter()
         .chain(["/root".into()]);
     luas.chain(homes.map(|home: PathBuf| home.join(".luarocks/share/lua/5.1")))
@@ -172,7 +194,7 @@ fn other_trees() -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
-    fn place(root: &Path, folder: &str) -> PathBuf {
+    fn write_plugin(root: &Path, folder: &str) -> PathBuf {
         let folder = root.join(folder);
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("handler.lua"), "return {}").unwrap();
@@ -200,8 +222,8 @@ mod tests {
             ("lua", "lua/stamp"),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            let there = place(dir.path(), folder);
-            place(dir.path(), "kong-plugin-other");
+            let plugin_dir = write_plugin(dir.path(), folder);
+            write_plugin(dir.path(), "kong-plugin-other");
             fs::write(
                 dir.path().join("kong-plugin-other/schema.lua"),
                 "return { name = \"other\" }",
@@ -209,12 +231,18 @@ mod tests {
             .unwrap();
             let path = format!("{}/{entry};;", dir.path().display());
             assert_eq!(
-                find("stamp", &around(&path, Path::new("/"), Path::new("/"))),
-                Some(there),
+                find(
+                    "stamp",
+                    &choose_start_dirs(&path, Path::new("/"), Path::new("/"))
+                ),
+                Some(plugin_dir),
                 "{entry} {folder}"
             );
             assert_eq!(
-                find("ghost", &around(&path, Path::new("/"), Path::new("/"))),
+                find(
+                    "ghost",
+                    &choose_start_dirs(&path, Path::new("/"), Path::new("/"))
+                ),
                 None,
                 "{entry}"
             );
@@ -234,12 +262,12 @@ mod tests {
             ("etc/of/kong/custom/plugins/stamp", "another/stamp"),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            let there = place(dir.path(), near);
-            place(dir.path(), far);
+            let plugin_dir = write_plugin(dir.path(), near);
+            write_plugin(dir.path(), far);
 
             let path = format!("./?.lua;{}/gateway/lua/?.lua;;", dir.path().display());
-            let begin = around(&path, dir.path(), &dir.path().join("etc/of/kong"));
-            assert_eq!(find("stamp", &begin), Some(there), "{far}");
+            let start_dirs = choose_start_dirs(&path, dir.path(), &dir.path().join("etc/of/kong"));
+            assert_eq!(find("stamp", &start_dirs), Some(plugin_dir), "{far}");
         }
     }
 
@@ -247,9 +275,12 @@ mod tests {
     fn releases_of_kctl_are_not_searched() {
         let dir = tempfile::tempdir().unwrap();
         for own in ["gen/1", "staging", "store/stamp/abc/kong/plugins/stamp"] {
-            place(&dir.path().join("kctl"), own);
+            write_plugin(&dir.path().join("kctl"), own);
         }
         fs::remove_dir_all(dir.path().join("kctl/gen/1")).unwrap();
-        assert_eq!(find("stamp", &around("", Path::new("/"), dir.path())), None);
+        assert_eq!(
+            find("stamp", &choose_start_dirs("", Path::new("/"), dir.path())),
+            None
+        );
     }
 }

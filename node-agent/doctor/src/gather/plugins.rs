@@ -1,4 +1,5 @@
-//! Finds the files of plugins on this node, and what is wrong with them.
+//! Searches the Lua path for the files of each plugin, as Lua would, and notes what is wrong with
+//! them: missing or duplicate files, dangling links, permissions, and code for an older Kong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,15 +17,15 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
 use super::misplaced;
-use crate::facts::{Facts, Files};
+use crate::facts::{Facts, PluginFiles};
 use crate::origin::lua_path;
-use crate::spelling::alike;
+use crate::spelling::find_similar;
 
 /// How many files of one plugin are checked.
-const MOST_FILES: usize = 2000;
-const MOST_DEPTH: usize = 16;
+const MAX_FILES: usize = 2000;
+const MAX_DEPTH: usize = 16;
 /// The largest Lua file that is searched for signs of an old Kong version.
-const MOST_BYTES: usize = 1 << 20;
+const MAX_LUA_BYTES: usize = 1 << 20;
 
 /// Permission bits.
 pub const READ: u32 = 0o4;
@@ -32,24 +33,21 @@ pub const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
 
 /// The user and groups that workers read files with.
-pub fn reader(
+pub fn find_worker_user(
     tree: Option<&ProcessTree>,
     identity: &Identity,
     facts: &Facts,
     env: Option<&KongEnv>,
 ) -> WorkerUser {
-    let key = ["nginx_main_user", "nginx_user"];
-    let set = key.iter().find_map(|k| {
-        facts
-            .conf()?
-            .values
-            .get(*k)
-            .cloned()
-            .or_else(|| env?.get(k).map(str::to_owned))
-    });
+    let user_setting = ["nginx_main_user", "nginx_user"]
+        .into_iter()
+        .find_map(|key| {
+            let in_conf = facts.conf()?.values.get(key).cloned();
+            in_conf.or_else(|| env?.get(key).map(str::to_owned))
+        });
     with_groups(
         tree.and_then(ProcessTree::workers_rights)
-            .unwrap_or_else(|| identity.workers(set.as_deref())),
+            .unwrap_or_else(|| identity.workers(user_setting.as_deref())),
     )
 }
 
@@ -61,103 +59,132 @@ fn with_groups(rights: Rights) -> WorkerUser {
 }
 
 /// Whether the user has the `needed` permission.
-pub fn may(user: u32, needed: u32, path: &Path) -> bool {
+pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
     let identity = Rights::of_account(&user.to_string()).map_or((user, Vec::new()), with_groups);
-    fs::metadata(path).is_ok_and(|m| resolve::permits(&m, needed, &identity))
+    fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
 /// Fills in the facts about files.
-pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
-    let listed = facts.conf().map(|c| c.names.clone()).unwrap_or_default();
-    let prepared = facts
-        .prepared()
-        .map(|a| a.names.clone())
-        .unwrap_or_default();
-    let is_custom =
-        |name: &&String| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://");
-    let names = listed
-        .iter()
-        .chain(&prepared)
-        .chain(facts.in_use().into_iter().flatten());
-    let names: BTreeSet<&String> = names.filter(is_custom).collect();
-
-    let own = lua_path(facts).to_owned();
+pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
+    let own_path = lua_path(facts).to_owned();
     let leaked = facts
         .prepared()
-        .map(|a| a.leaked.join(";"))
+        .map(|prepared| prepared.leaked.join(";"))
         .unwrap_or_default();
-    let path = format!("{own};{leaked};{}", usual(bin));
-    let directory = facts.directory.clone();
-    let place = LuaSearch {
-        path: &path,
-        directory: &directory,
+    let full_path = format!("{own_path};{leaked};{}", default_lua_path(bin));
+    let search = LuaSearch {
+        path: &full_path,
+        directory: &facts.directory,
         reader,
-        modern: facts.dialect.is_modern(),
+        is_modern_kong: facts.dialect.is_modern(),
     };
-    let mut found: BTreeMap<String, Files> = names
+    let mut plugins: BTreeMap<String, PluginFiles> = custom_plugin_names(facts)
         .into_iter()
-        .map(|name| (name.clone(), place.files(name)))
+        .map(|name| (name.clone(), search.examine(name)))
         .collect();
 
-    let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
+    // A plugin that loads without any Lua file comes from a plugin server.
     if facts.servers.are_used {
-        let is_refused = |name: &String| {
-            facts
-                .refused
-                .iter()
-                .flatten()
-                .any(|r| r.plugin.as_ref() == Some(name))
-        };
-        let loads = |name: &String| {
-            facts.is_loaded(name) || (listed.contains(name) && facts.refused.is_some())
-        };
-        let external = found
+        facts.servers.plugins = plugins
             .iter()
-            .filter(|(name, files)| missing(files) && loads(name) && !is_refused(name));
-        facts.servers.plugins = external.map(|(name, _)| name.clone()).collect();
-        found.retain(|name, _| !facts.servers.plugins.contains(name));
+            .filter(|(name, files)| is_missing(files) && is_known_to_load(facts, name))
+            .map(|(name, _)| name.clone())
+            .collect();
+        plugins.retain(|name, _| !facts.servers.plugins.contains(name));
     }
-    if found.values().any(missing) {
-        let conf = facts.conf_path.parent().unwrap_or(Path::new("/"));
-        let begin = misplaced::around(&own, &directory, conf);
-        let mut installed = misplaced::installed(&path, &directory);
-        installed.extend(facts.dialect.bundled.iter().cloned());
-        for (name, files) in found.iter_mut().filter(|(_, files)| missing(files)) {
-            files.incomplete = misplaced::without_handler(name, &path, &directory);
-            files.alike = alike(name, &installed);
-            if files.alike.as_ref().is_none_or(|alike| !alike.same) {
-                files.elsewhere = misplaced::find(name, &begin);
-            }
+    if plugins.values().any(is_missing) {
+        search_for_missing(&mut plugins, facts, &own_path, &full_path);
+    }
+
+    facts.plugins = plugins;
+    facts.shadowed = find_shadowed_bundled_plugins(facts, &own_path);
+}
+
+/// The plugins that are listed or in use, except those bundled with Kong.
+fn custom_plugin_names(facts: &Facts) -> BTreeSet<&String> {
+    let mut names = BTreeSet::new();
+    names.extend(facts.conf().into_iter().flat_map(|conf| &conf.names));
+    names.extend(
+        facts
+            .prepared()
+            .into_iter()
+            .flat_map(|prepared| &prepared.names),
+    );
+    names.extend(facts.in_use().into_iter().flatten());
+    // `://` marks a reference to a vault.
+    names.retain(|name| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://"));
+    names
+}
+
+fn is_missing(files: &PluginFiles) -> bool {
+    files.folders.is_empty() && files.handlers.is_empty()
+}
+
+/// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail on it.
+fn is_known_to_load(facts: &Facts, name: &str) -> bool {
+    let has_failed = facts
+        .refused
+        .iter()
+        .flatten()
+        .any(|failure| failure.plugin.as_deref() == Some(name));
+    let was_tested = facts.is_in_conf(name) && facts.refused.is_some();
+    (facts.is_loaded(name) || was_tested) && !has_failed
+}
+
+/// Looks for each missing plugin under a similar name, and in folders off the Lua path.
+fn search_for_missing(
+    plugins: &mut BTreeMap<String, PluginFiles>,
+    facts: &Facts,
+    own_path: &str,
+    full_path: &str,
+) {
+    let directory = &facts.directory;
+    let conf_dir = facts.conf_path.parent().unwrap_or(Path::new("/"));
+    let start_dirs = misplaced::choose_start_dirs(own_path, directory, conf_dir);
+    let mut installed = misplaced::list_installed(full_path, directory);
+    installed.extend(facts.dialect.bundled.iter().cloned());
+
+    for (name, files) in plugins.iter_mut().filter(|(_, files)| is_missing(files)) {
+        files.incomplete = misplaced::find_folder_without_handler(name, full_path, directory);
+        files.similar_name = find_similar(name, &installed);
+        if files
+            .similar_name
+            .as_ref()
+            .is_none_or(|similar_name| !similar_name.same)
+        {
+            files.elsewhere = misplaced::find(name, &start_dirs);
         }
     }
-    facts.plugins = found;
+}
 
-    let shadows = |name: String| {
+/// Finds bundled plugins that have another handler on the user's own Lua path.
+fn find_shadowed_bundled_plugins(facts: &Facts, own_path: &str) -> BTreeMap<String, PathBuf> {
+    let absolute_entries: Vec<_> = own_path
+        .split(';')
+        .filter(|entry| entry.starts_with('/'))
+        .collect();
+    let path = absolute_entries.join(";");
+
+    let mut shadowed = BTreeMap::new();
+    for name in facts.dialect.bundled.iter() {
         let module = format!("kong.plugins.{name}.handler");
-        let own: String = own
-            .split(';')
-            .filter(|e| e.starts_with('/'))
-            .collect::<Vec<_>>()
-            .join(";");
-        let found = resolve::resolve(&own, &directory, &module)?;
-        // The path may contain Kong's own tree on purpose.
-        let core = found
+        let Some(handler) = resolve::resolve(&path, &facts.directory, &module) else {
+            continue;
+        };
+        // The path may contain Kong's own tree on purpose. The handler is kong/plugins/NAME/handler.lua.
+        let is_kongs_own = handler
             .ancestors()
             .nth(3)
             .is_some_and(|kong| kong.join("init.lua").is_file() && kong.join("cmd").is_dir());
-        (!core).then_some((name, found))
-    };
-    facts.shadowed = facts
-        .dialect
-        .bundled
-        .iter()
-        .cloned()
-        .filter_map(shadows)
-        .collect();
+        if !is_kongs_own {
+            shadowed.insert(name.clone(), handler);
+        }
+    }
+    shadowed
 }
 
 /// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the path.
-fn usual(bin: &Path) -> String {
+fn default_lua_path(bin: &Path) -> String {
     let root = fs::canonicalize(bin)
         .ok()
         .and_then(|bin| Some(bin.parent()?.parent()?.to_path_buf()));
@@ -190,7 +217,7 @@ struct LuaSearch<'a> {
     path: &'a str,
     directory: &'a Path,
     reader: &'a WorkerUser,
-    modern: bool,
+    is_modern_kong: bool,
 }
 
 impl LuaSearch<'_> {
@@ -205,22 +232,22 @@ impl LuaSearch<'_> {
         entries.map(move |entry| (entry, self.directory.join(entry.replace('?', &module))))
     }
 
-    fn files(&self, name: &str) -> Files {
-        let hits = |part: &str| -> Vec<PathBuf> {
-            let mut seen = BTreeSet::new();
-            let all = self
-                .candidates(name, part)
-                .map(|(_, path)| path)
-                .filter(|path| path.is_file());
-            all.filter(|path| seen.insert(real(path))).collect()
-        };
+    /// Finds all files for a module of the plugin, in Lua's order. Links to one file count once.
+    fn find_copies(&self, name: &str, part: &str) -> Vec<PathBuf> {
+        let mut seen = BTreeSet::new();
+        self.candidates(name, part)
+            .map(|(_, path)| path)
+            .filter(|path| path.is_file() && seen.insert(real_path(path)))
+            .collect()
+    }
 
+    fn examine(&self, name: &str) -> PluginFiles {
         let reader = self.reader;
-        let mut files = Files {
-            handlers: hits("handler"),
-            schemas: hits("schema"),
+        let mut files = PluginFiles {
+            handlers: self.find_copies(name, "handler"),
+            schemas: self.find_copies(name, "schema"),
             reader: reader.0,
-            ..Files::default()
+            ..PluginFiles::default()
         };
         let first = self
             .candidates(name, "handler")
@@ -232,19 +259,22 @@ impl LuaSearch<'_> {
         for part in ["handler", "schema"] {
             let links = self
                 .candidates(name, part)
-                .filter_map(|(_, path)| dangling(&path));
+                .filter_map(|(_, path)| find_dangling_link(&path));
             files.dangling.extend(links);
             // Lua takes a folder for the file and stops searching.
             let before = self
                 .candidates(name, part)
                 .take_while(|(_, path)| !path.is_file());
-            files
-                .folders
-                .extend(before.map(|(_, path)| path).filter(|path| is_folder(path)));
+            files.folders.extend(
+                before
+                    .map(|(_, path)| path)
+                    .filter(|path| is_folder_named_lua(path)),
+            );
         }
         files.dangling.sort();
         files.dangling.dedup();
 
+        // The remaining checks cover all files of the copy that Lua uses.
         let directory = files
             .handlers
             .first()
@@ -254,35 +284,40 @@ impl LuaSearch<'_> {
             return files;
         };
         let mut tree = Vec::new();
-        walk(&directory, MOST_DEPTH, &mut tree);
-        files
-            .folders
-            .extend(tree.iter().filter(|path| is_folder(path)).cloned());
+        walk(&directory, MAX_DEPTH, &mut tree);
+        files.folders.extend(
+            tree.iter()
+                .filter(|path| is_folder_named_lua(path))
+                .cloned(),
+        );
         files.folders.sort();
         files.folders.dedup();
 
         let closed: BTreeSet<PathBuf> = tree
             .iter()
-            .flat_map(|file| closed_steps(file, reader))
+            .flat_map(|file| find_unreadable(file, reader))
             .collect();
         files.closed = closed.into_iter().collect();
-        files.changed = changed(&directory, name);
-        if self.modern {
-            files.old_style = tree.iter().find_map(|file| old_style(file, &directory));
+        files.changed = check_digest(&directory, name);
+        if self.is_modern_kong {
+            files.old_style = tree
+                .iter()
+                .find_map(|file| find_old_style_sign(file, &directory));
         }
         files
     }
 }
 
 /// Whether the path is a folder with the name of a Lua file.
-fn is_folder(path: &Path) -> bool {
+fn is_folder_named_lua(path: &Path) -> bool {
     path.extension().is_some_and(|e| e == "lua") && path.is_dir()
 }
 
 /// The dangling link on the way to `path`.
-fn dangling(path: &Path) -> Option<PathBuf> {
+fn find_dangling_link(path: &Path) -> Option<PathBuf> {
     let broken = |step: &&Path| {
-        fs::symlink_metadata(step).is_ok_and(|m| m.is_symlink()) && fs::metadata(step).is_err()
+        fs::symlink_metadata(step).is_ok_and(|metadata| metadata.is_symlink())
+            && fs::metadata(step).is_err()
     };
     path.ancestors().find(broken).map(Path::to_path_buf)
 }
@@ -290,7 +325,7 @@ fn dangling(path: &Path) -> Option<PathBuf> {
 /// Files and directories below `directory`, links followed.
 fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
     for path in sorted_entries(directory) {
-        if found.len() >= MOST_FILES {
+        if found.len() >= MAX_FILES {
             return;
         }
         if path.is_dir() && depth > 0 {
@@ -301,10 +336,15 @@ fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
 }
 
 /// Files and folders on the way to `path` that the reader may not read or enter.
-fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
+fn find_unreadable(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
     let is_closed = |step: &&Path| {
-        fs::metadata(step)
-            .is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { ENTER } else { READ }, reader))
+        fs::metadata(step).is_ok_and(|metadata| {
+            !resolve::permits(
+                &metadata,
+                if metadata.is_dir() { ENTER } else { READ },
+                reader,
+            )
+        })
     };
     // A repair opens these to all users, so another user's link must not choose them.
     let resolve = |step: &Path| match Place::of(step) {
@@ -322,18 +362,22 @@ fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
 }
 
 /// The path without links, if it exists.
-pub fn real(path: &Path) -> PathBuf {
+pub fn real_path(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Whether files of a release that kctl manages changed; their digest is part of their path.
-fn changed(directory: &Path, name: &str) -> Option<String> {
+/// Describes a release of kctl's whose files have changed. Their digest is part of their path:
+/// `store/NAME/DIGEST/kong/plugins/NAME`.
+fn check_digest(directory: &Path, name: &str) -> Option<String> {
     let real = fs::canonicalize(directory).ok()?;
     let release = real.ancestors().nth(3)?;
     let hex = release.file_name()?.to_str()?;
-    let stored = release.parent()?.file_name()? == name
+    let is_in_store = release.parent()?.file_name()? == name
         && release.parent()?.parent()?.file_name()? == "store";
-    let digest: Digest = format!("sha256:{hex}").parse().ok().filter(|_| stored)?;
+    if !is_in_store {
+        return None;
+    }
+    let digest: Digest = format!("sha256:{hex}").parse().ok()?;
     let plugin = PluginName::parse(name).ok()?;
     match hash_tree(&real, &plugin) {
         Ok((found, _)) if found == digest => None,
@@ -343,9 +387,9 @@ fn changed(directory: &Path, name: &str) -> Option<String> {
 }
 
 /// A sign that a Lua file was written for Kong before 3.0.
-fn old_style(file: &Path, directory: &Path) -> Option<String> {
+fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
     if file.extension().is_none_or(|e| e != "lua")
-        || fs::metadata(file).is_ok_and(|m| m.len() > MOST_BYTES as u64)
+        || fs::metadata(file).is_ok_and(|metadata| metadata.len() > MAX_LUA_BYTES as u64)
     {
         return None;
     }
@@ -362,17 +406,21 @@ fn old_style(file: &Path, directory: &Path) -> Option<String> {
             ));
         }
     }
-    let schema =
+
+    let is_schema =
         file.file_name().is_some_and(|n| n == "schema.lua") && file.parent() == Some(directory);
-    let flat: String = code
+    let compact_code: String = code
         .flat_map(|line| line.chars().filter(|c| !c.is_whitespace()))
         .collect();
-    let old = flat.contains("no_consumer=") || flat.contains("self_check=");
+    let has_old_keys =
+        compact_code.contains("no_consumer=") || compact_code.contains("self_check=");
     // `fields = { key = {` where the new form has `fields = { { key = {`.
-    let map = flat.split_once("fields={").is_some_and(|(before, rest)| {
-        !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
-    });
-    (schema && (old || map) && !flat.contains("typedefs"))
+    let has_field_map = compact_code
+        .split_once("fields={")
+        .is_some_and(|(before, rest)| {
+            !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
+        });
+    (is_schema && (has_old_keys || has_field_map) && !compact_code.contains("typedefs"))
         .then(|| format!("{shown} defines its fields as a map instead of a list of records"))
 }
 
@@ -383,32 +431,32 @@ mod tests {
     #[test]
     fn plugins_for_kong_before_3_0_are_recognized() {
         let dir = tempfile::tempdir().unwrap();
-        let sign = |file: &str, text: &str| {
+        let is_old_style = |file: &str, text: &str| {
             let path = dir.path().join(file);
             fs::write(&path, text).unwrap();
-            old_style(&path, dir.path()).is_some()
+            find_old_style_sign(&path, dir.path()).is_some()
         };
-        assert!(sign(
+        assert!(is_old_style(
             "handler.lua",
             "local Base = require(\"kong.plugins.base_plugin\")\n"
         ));
-        assert!(sign(
+        assert!(is_old_style(
             "handler.lua",
             "local Base = require 'kong.plugins.base_plugin'\n"
         ));
-        assert!(!sign(
+        assert!(!is_old_style(
             "handler.lua",
             "-- require 'kong.plugins.base_plugin'\nreturn {}\n"
         ));
-        assert!(sign(
+        assert!(is_old_style(
             "schema.lua",
             "return {\n  no_consumer = true,\n  fields = { key = { type = \"string\" } } }\n"
         ));
-        assert!(sign(
+        assert!(is_old_style(
             "schema.lua",
             "return { fields = { key = { type = \"string\" } } }\n"
         ));
-        assert!(!sign(
+        assert!(!is_old_style(
             "schema.lua",
             "return { name = \"x\", fields = { { config = { type = \"record\", fields = {} } } } }\n"
         ));

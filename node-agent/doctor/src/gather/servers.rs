@@ -16,11 +16,11 @@ use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 
 /// Programs that run the command after them.
 const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `env` and `tree` are the prepared configuration and the processes of the node's Kong.
 #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-pub async fn look(
+pub async fn gather(
     facts: &Facts,
     env: Option<&KongEnv>,
     tree: Option<&ProcessTree>,
@@ -29,28 +29,34 @@ pub async fn look(
         .conf()
         .map(|conf| conf.values.clone())
         .unwrap_or_default();
-    let written = configured(&values, &facts.environment, facts.dialect.version);
-    let mut found = PluginServers {
-        are_used: !written.is_empty() || env.is_some_and(|env| !plugin_servers::of(env).is_empty()),
-        broken: broken(&written, &facts.directory),
+    let configured_servers = next_start_servers(&values, &facts.environment, facts.dialect.version);
+    let mut servers = PluginServers {
+        are_used: !configured_servers.is_empty()
+            || env.is_some_and(|env| !plugin_servers::of(env).is_empty()),
+        broken: find_broken(&configured_servers, &facts.directory),
         ..PluginServers::default()
     };
 
-    let Some((env, tree)) = env.zip(tree).filter(|_| facts.is_running()) else {
-        return found;
+    let (Some(env), Some(tree)) = (env, tree) else {
+        return servers;
     };
+    if !facts.is_running() {
+        return servers;
+    }
+
+    // The servers of a Kong that has just started may not listen yet.
     let deadline = tokio::time::Instant::now() + plugin_servers::start_time_left(tree);
     loop {
-        found.outages = plugin_servers::outages(env, tree, &facts.prefix, &facts.directory).await;
-        if found.outages.is_empty() || tokio::time::Instant::now() >= deadline {
-            return found;
+        servers.outages = plugin_servers::outages(env, tree, &facts.prefix, &facts.directory).await;
+        if servers.outages.is_empty() || tokio::time::Instant::now() >= deadline {
+            return servers;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The servers of Kong's next start. `KONG_…` variables override the `values` of kong.conf.
-fn configured(
+fn next_start_servers(
     values: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
     kong: KongVersion,
@@ -60,40 +66,53 @@ fn configured(
 }
 
 /// The servers whose query or start command cannot run. A server needs no start command if something else starts it.
-fn broken(servers: &[PluginServer], directory: &Path) -> Vec<BrokenPluginServer> {
-    let of = |PluginServer {
-                  name, start, query, ..
-              }: &PluginServer| {
-        let query = query
-            .clone()
-            .unwrap_or_else(|| format!("{PROGRAMS}/{name}"));
-        [("query_cmd", Some(&query)), ("start_cmd", start.as_ref())]
-            .into_iter()
-            .find_map(|(setting, command)| {
-                let why = trouble(command?, directory)?;
-                Some(BrokenPluginServer {
-                    name: name.clone(),
-                    key: plugin_servers::key(name, setting),
-                    why,
-                })
-            })
+fn find_broken(servers: &[PluginServer], directory: &Path) -> Vec<BrokenPluginServer> {
+    servers
+        .iter()
+        .filter_map(|server| check_commands(server, directory))
+        .collect()
+}
+
+fn check_commands(server: &PluginServer, directory: &Path) -> Option<BrokenPluginServer> {
+    let name = &server.name;
+    let query = server
+        .query
+        .clone()
+        .unwrap_or_else(|| format!("{PROGRAMS}/{name}"));
+    let (setting, why) = match diagnose_command(&query, directory) {
+        Some(why) => ("query_cmd", why),
+        None => (
+            "start_cmd",
+            diagnose_command(server.start.as_ref()?, directory)?,
+        ),
     };
-    servers.iter().filter_map(of).collect()
+    Some(BrokenPluginServer {
+        name: name.clone(),
+        key: plugin_servers::key(name, setting),
+        why,
+    })
+}
+
+/// Whether a word of a shell command is `NAME=VALUE`.
+fn is_assignment(word: &str) -> bool {
+    word.split_once('=').is_some_and(|(name, _)| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    })
 }
 
 /// Why a command cannot run in `directory`; `None` if it can or if that is unclear.
-fn trouble(command: &str, directory: &Path) -> Option<String> {
+fn diagnose_command(command: &str, directory: &Path) -> Option<String> {
     let words = shlex::split(command)?;
-    let is_name = |text: &str| text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-    let is_setting = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
     let mut words = words
         .iter()
-        .filter(|word| !is_setting(word) && !WRAPPERS.contains(&word.as_str()));
+        .filter(|word| !is_assignment(word) && !WRAPPERS.contains(&word.as_str()));
     let program = words.next()?;
+    // Only a shell could tell what such a command runs.
     if program.starts_with('-') || program.contains(['$', '`', '(', '{']) || program == "cd" {
         return None;
     }
-    let Some(file) = found(program, directory) else {
+    let Some(file) = find_program(program, directory) else {
         return Some(format!("{program} does not exist"));
     };
     let mode = fs::metadata(&file)
@@ -105,7 +124,7 @@ fn trouble(command: &str, directory: &Path) -> Option<String> {
     if mode & 0o111 == 0 {
         return Some(format!("{program} is not executable"));
     }
-    // A script behind its interpreter.
+    // The program may be an interpreter, with a script as its first argument.
     let script = words
         .next()
         .filter(|word| word.starts_with('/') && !Path::new(word).exists())?;
@@ -113,7 +132,7 @@ fn trouble(command: &str, directory: &Path) -> Option<String> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "it reads variables")]
-fn found(program: &str, directory: &Path) -> Option<PathBuf> {
+fn find_program(program: &str, directory: &Path) -> Option<PathBuf> {
     if program.contains('/') {
         return Some(directory.join(program)).filter(|path| path.exists());
     }
@@ -169,7 +188,7 @@ mod tests {
             ),
             ("cd /nowhere && ./server".into(), None),
         ] {
-            assert_eq!(trouble(&command, dir.path()), why, "{command}");
+            assert_eq!(diagnose_command(&command, dir.path()), why, "{command}");
         }
     }
 
@@ -186,26 +205,26 @@ mod tests {
             ("pluginserver_js_start_cmd", "/bin/sh"),
         ]);
         let broken = |file, variables| {
-            broken(
-                &configured(file, variables, KongVersion::new(3, 9, 1)),
+            find_broken(
+                &next_start_servers(file, variables, KongVersion::new(3, 9, 1)),
                 Path::new("/"),
             )
         };
         let none = BTreeMap::new();
-        let found = broken(&file, &none);
+        let servers = broken(&file, &none);
         let expected = BrokenPluginServer {
             name: "snake".into(),
             key: "pluginserver_snake_query_cmd".into(),
             why: "/usr/local/bin/snake does not exist".into(),
         };
-        assert_eq!(found, [expected]);
+        assert_eq!(servers, [expected]);
         let outside = values(&[
             ("KONG_PLUGINSERVER_NAMES", "js"),
             ("KONG_PLUGINSERVER_JS_START_CMD", "/nowhere/js"),
         ]);
-        let found = broken(&file, &outside);
+        let servers = broken(&file, &outside);
         assert_eq!(
-            found.iter().map(|s| s.key.as_str()).collect::<Vec<_>>(),
+            servers.iter().map(|s| s.key.as_str()).collect::<Vec<_>>(),
             ["pluginserver_js_start_cmd"]
         );
         assert!(broken(&none, &none).is_empty());

@@ -1,9 +1,15 @@
-//! Tests the node's files with Kong itself: renders, loads and starts them in scratch prefixes, and asks the database.
+//! Tests the node's files with Kong's own commands. These run in scratch prefixes, so that the running
+//! Kong is not touched.
+//!
+//! 1. Render kong.conf with `kong prepare`, and compare the result with the node's prefix.
+//! 2. Check the database and its migrations.
+//! 3. Start a scratch Kong with the list of plugins. Leave out each plugin that fails, and try again.
+//! 4. Parse the declarative configuration.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
+use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport, ReloadMethod};
 use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::Preflight;
@@ -25,39 +31,50 @@ use kctl_shared::spec::Failure;
 use super::KongLocation;
 use crate::causes::DATABASE;
 use crate::facts::{Facts, LoadFailure, RenderedKeys};
-use crate::origin::from_outside;
+use crate::origin::keys_from_environment;
 
 /// Stop the trials after this many failed plugins, each of which is left out of the next trial.
-const MOST_REFUSED: usize = 5;
+const MAX_LOAD_FAILURES: usize = 5;
 /// Variables that override the list in the file.
-const LISTS: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
+const LIST_VARIABLES: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
+/// Exit codes of `kong migrations list`.
+const EXIT_NEEDS_BOOTSTRAP: i32 = 3;
+const EXIT_PENDING_MIGRATIONS: i32 = 4;
+const EXIT_NEW_MIGRATIONS: i32 = 5;
+/// The most lines of its output that a finding quotes.
+const MAX_QUOTED_LINES: usize = 6;
 
 /// The version that Kong reports, and its dialect.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
-pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure> {
+pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), Failure> {
     let cli = Cli::new(
-        &place.bin,
-        place.identity(&place.prefix(Dialect::default().grammar)),
+        &location.bin,
+        location.identity(&location.prefix(Dialect::default().grammar)),
     );
-    let ended = cli
-        .run(&["version"], &Environment::new(), place.limit)
+    let output = cli
+        .run(&["version"], &Environment::new(), location.limit)
         .await?;
-    if !ended.succeeded() {
+    if !output.succeeded() {
         return Err(Failure::new(
             Code::KONG_NOT_RUNNABLE,
-            format!("`kong version` failed: {}", ended.quoted()),
+            format!("`kong version` failed: {}", output.quoted()),
         ));
     }
-    let mut dialect = Dialect::of(&ended.stdout)?;
-    if let Some(own) =
-        Distribution::ask(&cli, &place.prefix(dialect.grammar), &dialect, place.limit).await
+    let mut dialect = Dialect::of(&output.stdout)?;
+    if let Some(distribution) = Distribution::ask(
+        &cli,
+        &location.prefix(dialect.grammar),
+        &dialect,
+        location.limit,
+    )
+    .await
     {
-        dialect.bundled = own.bundled;
+        dialect.bundled = distribution.bundled;
     }
 
-    let text = ended.stdout.trim();
+    let text = output.stdout.trim();
     let text = text
         .strip_prefix("Kong")
         .map_or(text, |rest| rest.trim_start_matches([':', ' ']));
@@ -71,65 +88,74 @@ pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure>
 }
 
 pub struct Trials<'a> {
-    pub place: &'a KongLocation,
+    pub location: &'a KongLocation,
     pub cli: &'a Cli,
     pub file: &'a ConfFile,
+    /// The node's prepared configuration.
     pub env: Option<&'a KongEnv>,
     pub progress: &'a (dyn Fn(&str) + Sync),
 }
 
 impl Trials<'_> {
+    /// Runs the tests that this version of Kong supports, and stores their results in `facts`.
     pub async fn run(&self, facts: &mut Facts) {
-        if let Err(failure) = self.cli.check_reads(&self.place.conf) {
+        if let Err(failure) = self.cli.check_reads(&self.location.conf) {
             facts.untested = Some(failure);
             return;
         }
         if facts.dialect.takes == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
-            facts.rendered = Some(self.rendered(facts).await);
-            self.rendered_again(facts).await;
-            if let Some(Err(failure)) = &facts.rendered {
-                facts.untested = (failure.code == Code::KONG_HANGS).then(|| failure.clone());
-                // Kong's real user may have the rights that the guessed one lacks.
-                if let Some(doubt) = self
-                    .cli
-                    .identity
-                    .doubt()
-                    .filter(|_| kong_messages::may_lack_rights(&failure.message))
-                {
-                    facts.untested = Some(Failure::new(
-                        Code::NO_PREFLIGHT,
-                        format!("{doubt}, and as that user: {}", failure.message),
-                    ));
-                    facts.rendered = None;
-                }
+            facts.rendered = Some(self.render_conf(facts).await);
+            self.render_prepared_conf(facts).await;
+            if matches!(facts.rendered, Some(Err(_))) {
+                self.classify_render_failure(facts);
                 return;
             }
         }
-        let environment = self.environment(facts);
+
+        let environment = self.start_environment(facts);
         if facts.database.used {
             (self.progress)("the database");
-            self.database(facts, &environment).await;
+            self.check_database(facts, &environment).await;
         }
-        if facts.dialect.trials == Tries::None {
+        if facts.dialect.trials == PreflightSupport::None {
             return;
         }
         (self.progress)("the plugins in a scratch Kong");
-        (facts.refused, facts.untested) = self.load(facts, &environment).await;
-        if facts.dialect.trials == Tries::BootOnDatabase {
-            self.without_database(facts);
+        self.load_plugins(facts, &environment).await;
+        if facts.dialect.trials == PreflightSupport::BootOnDatabase {
+            self.discard_if_database_down(facts);
             return;
         }
         (self.progress)("the declarative configuration");
-        facts.declarative = self.declarative(facts, &environment).await;
+        facts.declarative = self.check_declarative_config(facts, &environment).await;
     }
 
-    /// If the scratch Kong could not reach the node's database, its errors say nothing about plugins.
-    fn without_database(&self, facts: &mut Facts) {
-        let about = |r: &LoadFailure| {
-            r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message)
+    /// Marks the node as untested if the failure of `kong prepare` may not be the file's fault.
+    fn classify_render_failure(&self, facts: &mut Facts) {
+        let Some(Err(failure)) = &facts.rendered else {
+            return;
         };
-        if let Some(refused) = facts.refused.iter().flatten().find(|r| about(r)) {
+        if failure.code == Code::KONG_HANGS {
+            facts.untested = Some(failure.clone());
+        }
+        // Kong's real user may have the rights that the guessed one lacks.
+        if let Some(doubt) = self.cli.identity.doubt()
+            && kong_messages::may_lack_rights(&failure.message)
+        {
+            let message = format!("{doubt}, and as that user: {}", failure.message);
+            facts.untested = Some(Failure::new(Code::NO_PREFLIGHT, message));
+            facts.rendered = None;
+        }
+    }
+
+    /// Discards the errors of a scratch Kong that could not reach the node's database. They say nothing
+    /// about plugins.
+    fn discard_if_database_down(&self, facts: &mut Facts) {
+        let outage = facts.refused.iter().flatten().find(|refused| {
+            refused.plugin.is_none() && kong_messages::is_about_database(&refused.failure.message)
+        });
+        if let Some(refused) = outage {
             facts.database.trouble = Some(Failure::new(
                 Code::DATABASE_UNREACHABLE,
                 &refused.failure.message,
@@ -138,43 +164,48 @@ impl Trials<'_> {
         }
     }
 
-    /// Uses a separate tag, because an agent that starts meanwhile deletes the leftovers under its own tag.
+    /// Makes a scratch directory. It has a tag of its own, because an agent that starts meanwhile
+    /// deletes the leftovers under the agent's tag.
     fn scratch(&self, facts: &Facts) -> Result<Scratch, Failure> {
-        Scratch::for_nginx(&tag(&facts.prefix), self.cli)
+        Scratch::for_nginx(&scratch_tag(&facts.prefix), self.cli)
     }
 
+    /// Runs `kong prepare` with the kong.conf `text`, and reads the result.
     async fn prepare(&self, facts: &Facts, text: &[u8]) -> Result<(Scratch, KongEnv), Failure> {
         let scratch = self.scratch(facts)?;
-        let there = scratch.prefix();
-        let ended = scratch
+        let scratch_prefix = scratch.prefix();
+        let output = scratch
             .run(
                 self.cli,
                 &["prepare"],
                 text,
                 &Environment::new(),
-                self.place.limit,
+                self.location.limit,
             )
             .await?;
-        if !ended.succeeded() {
-            let words = ended
-                .quoted()
-                .replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
+        if !output.succeeded() {
+            let words = output.quoted().replace(
+                &*scratch_prefix.to_string_lossy(),
+                &facts.prefix.to_string_lossy(),
+            );
             return Err(Failure::new(Code::CONF_REFUSED, words));
         }
-        let env = KongEnv::read(&there, &facts.dialect)?;
+        let env = KongEnv::read(&scratch_prefix, &facts.dialect)?;
         Ok((scratch, env))
     }
 
-    async fn rendered(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
+    async fn render_conf(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
             // If Kong's executable is a script, it may always set its own `LUA_PATH`.
-            let brought = kong_env::stray_lua_path(&scratch.prefix(), rendered.lua_path());
-            prepared.leaked.retain(|entry| !brought.contains(entry));
+            let wrapper_entries = kong_env::stray_lua_path(&scratch.prefix(), rendered.lua_path());
+            prepared
+                .leaked
+                .retain(|entry| !wrapper_entries.contains(entry));
         }
         let differing = self.env.map(|env| {
-            let here = env.get("prefix").map_or(facts.prefix.as_path(), Path::new);
-            env.differences(here, &rendered, &scratch.prefix())
+            let node_prefix = env.get("prefix").map_or(facts.prefix.as_path(), Path::new);
+            env.differences(node_prefix, &rendered, &scratch.prefix())
         });
         Ok(RenderedKeys {
             known: rendered.keys().map(str::to_owned).collect(),
@@ -183,15 +214,18 @@ impl Trials<'_> {
     }
 
     /// Checks that Kong can render `.kong_env` again, as a reload does.
-    async fn rendered_again(&self, facts: &mut Facts) {
+    async fn render_prepared_conf(&self, facts: &mut Facts) {
         let Some(Ok(rendered)) = &facts.rendered else {
             return;
         };
-        let injected = rendered
+        let has_other_nginx_settings = rendered
             .differing
             .iter()
             .any(|key| key.starts_with("nginx_"));
-        let Some(env) = self.env.filter(|_| injected) else {
+        if !has_other_nginx_settings {
+            return;
+        }
+        let Some(env) = self.env else {
             return;
         };
         let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else {
@@ -201,8 +235,8 @@ impl Trials<'_> {
             .prepare(facts, &text)
             .await
             .err()
-            .filter(|f| f.code == Code::CONF_REFUSED)
-            .map(|f| f.message.replacen(SAID, "", 1));
+            .filter(|failure| failure.code == Code::CONF_REFUSED)
+            .map(|failure| failure.message.replacen(SAID, "", 1));
         tracing::debug!(
             owner = env.owner.0,
             ?refused,
@@ -214,10 +248,10 @@ impl Trials<'_> {
     }
 
     /// The environment of the next start of this node, as far as it is known.
-    fn environment(&self, facts: &Facts) -> Environment {
+    fn start_environment(&self, facts: &Facts) -> Environment {
         let outside = self
             .env
-            .map(|env| env.as_environment(&from_outside(facts)))
+            .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
         resolve::spelled_out(
             &outside,
@@ -227,50 +261,67 @@ impl Trials<'_> {
         )
     }
 
-    /// Returns [`Facts::refused`] and [`Facts::untested`].
-    async fn load(
-        &self,
-        facts: &Facts,
-        environment: &Environment,
-    ) -> (Option<Vec<LoadFailure>>, Option<Failure>) {
+    /// Starts scratch Kongs until the list loads, and records the plugins that fail.
+    async fn load_plugins(&self, facts: &mut Facts, environment: &Environment) {
         let Some(conf) = facts.conf() else {
-            return (None, None);
+            return;
         };
-        let mut refused = Vec::new();
-        if conf.unmanaged.is_some()
-            || (conf.names.is_empty() && LISTS.iter().all(|l| !environment.contains_key(*l)))
-        {
-            return (Some(refused), None);
+        let has_list_variable = LIST_VARIABLES
+            .iter()
+            .any(|name| environment.contains_key(*name));
+        if conf.unmanaged.is_some() || (conf.names.is_empty() && !has_list_variable) {
+            facts.refused = Some(Vec::new());
+            return;
         }
 
+        let mut failures = Vec::new();
         let mut environment = environment.clone();
         let mut text = self.file.text.clone();
-        while refused.len() < MOST_REFUSED {
-            let failure = match boot(self.place, self.cli, facts, &environment, &text).await {
-                Ok(checked) => return (Some(refused), checked.gap()),
+        while failures.len() < MAX_LOAD_FAILURES {
+            let failure = match boot_scratch_kong(
+                self.location,
+                self.cli,
+                facts,
+                &environment,
+                &text,
+            )
+            .await
+            {
+                Ok(checked) => {
+                    facts.untested = checked.gap();
+                    break;
+                }
                 Err(failure) if preflight::is_inconclusive(&failure.code) => {
-                    return ((!refused.is_empty()).then_some(refused), Some(failure));
+                    facts.untested = Some(failure);
+                    // An empty list of failures would claim that the plugins load.
+                    if failures.is_empty() {
+                        return;
+                    }
+                    break;
                 }
                 Err(failure) => failure,
             };
 
-            let plugin = subject(&failure.message);
             // Leave this plugin out and try the others, which may fail too.
-            let rest = plugin
+            let plugin = subject(&failure.message);
+            let shorter_list = plugin
                 .as_deref()
-                .and_then(|name| without(&environment, &text, name, facts.dialect.grammar));
-            refused.push(LoadFailure {
-                plugin: plugin.filter(|_| rest.is_some()),
-                failure,
-            });
-            let Some(rest) = rest else { break };
-            (environment, text) = rest;
+                .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
+            let Some(shorter_list) = shorter_list else {
+                failures.push(LoadFailure {
+                    plugin: None,
+                    failure,
+                });
+                break;
+            };
+            failures.push(LoadFailure { plugin, failure });
+            (environment, text) = shorter_list;
         }
-        (Some(refused), None)
+        facts.refused = Some(failures);
     }
 
     /// Runs a Kong command on the node's own file, in a scratch prefix.
-    async fn on_conf(
+    async fn run_with_conf(
         &self,
         facts: &Facts,
         args: &[&str],
@@ -282,16 +333,14 @@ impl Trials<'_> {
                 args,
                 &self.file.text,
                 environment,
-                self.place.limit,
+                self.location.limit,
             )
             .await
     }
 
-    async fn database(&self, facts: &mut Facts, environment: &Environment) {
-        if let Some(api) = self
-            .env
-            .filter(|_| facts.is_running())
-            .and_then(|env| self.place.admin_api(env))
+    async fn check_database(&self, facts: &mut Facts, environment: &Environment) {
+        if facts.is_running()
+            && let Some(api) = self.env.and_then(|env| self.location.admin_api(env))
             && let Err(outage) = api.check_database().await
             && outage.code == Code::DATABASE_UNREACHABLE
         {
@@ -304,10 +353,10 @@ impl Trials<'_> {
         }
 
         facts.database.trouble = match self
-            .on_conf(facts, &["migrations", "list"], environment)
+            .run_with_conf(facts, &["migrations", "list"], environment)
             .await
         {
-            Ok(ended) => migration_trouble(&ended),
+            Ok(output) => parse_migration_trouble(&output),
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
             }
@@ -317,34 +366,41 @@ impl Trials<'_> {
             }
         };
 
-        let asked = facts.root().is_some()
-            || facts
-                .database
-                .trouble
-                .as_ref()
-                .is_some_and(|f| DATABASE.contains(&f.code));
-        if !asked {
-            facts.database.in_use = self.in_use(facts, environment).await;
+        let is_unusable = facts
+            .database
+            .trouble
+            .as_ref()
+            .is_some_and(|failure| DATABASE.contains(&failure.code));
+        if facts.root().is_none() && !is_unusable {
+            facts.database.in_use = self.export_used_plugins(facts, environment).await;
         }
     }
 
     /// Reads the plugins in use from the database, for a Kong whose Admin API does not answer.
-    async fn in_use(&self, facts: &Facts, environment: &Environment) -> Option<BTreeSet<String>> {
+    async fn export_used_plugins(
+        &self,
+        facts: &Facts,
+        environment: &Environment,
+    ) -> Option<BTreeSet<String>> {
         let scratch = self.scratch(facts).ok()?;
         let file = scratch.output("export.yml");
         let mut environment = environment.clone();
         // Use a list that always loads; the one in the file may not.
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         let args = ["config", "db_export", &*file.to_string_lossy()];
-        let ended = self.on_conf(facts, &args, &environment).await.ok()?;
-        if !ended.succeeded() {
-            tracing::debug!(words = ended.words(), "could not export the configuration");
+        let output = self.run_with_conf(facts, &args, &environment).await.ok()?;
+        if !output.succeeded() {
+            tracing::debug!(words = output.words(), "could not export the configuration");
             return None;
         }
         Some(plugin_names(&guarded::read_to_string(&file).ok()?))
     }
 
-    async fn declarative(&self, facts: &Facts, environment: &Environment) -> Option<Failure> {
+    async fn check_declarative_config(
+        &self,
+        facts: &Facts,
+        environment: &Environment,
+    ) -> Option<Failure> {
         let conf = facts.conf()?;
         let file = environment
             .get("KONG_DECLARATIVE_CONFIG")
@@ -362,33 +418,33 @@ impl Trials<'_> {
                 format!("{file} does not exist"),
             ));
         }
-        let ended = self
-            .on_conf(facts, &["config", "parse", file], environment)
+        let output = self
+            .run_with_conf(facts, &["config", "parse", file], environment)
             .await
             .ok()?;
         let is_about_file = ["declarative", "not enabled", "parsing"]
             .iter()
-            .any(|w| ended.words().contains(w));
-        (!ended.succeeded() && is_about_file)
-            .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, ended.quoted()))
+            .any(|w| output.words().contains(w));
+        (!output.succeeded() && is_about_file)
+            .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, output.quoted()))
     }
 }
 
 /// Starts a scratch Kong with the kong.conf `text`.
-pub async fn boot(
-    place: &KongLocation,
+pub async fn boot_scratch_kong(
+    location: &KongLocation,
     cli: &Cli,
     facts: &Facts,
     environment: &Environment,
     text: &[u8],
 ) -> Result<Checked, Failure> {
-    let prefix = tag(&facts.prefix);
+    let prefix = scratch_tag(&facts.prefix);
     let trial = Trial {
         cli,
         prefix: &prefix,
         environment,
         how: Preflight::Boot,
-        limit: place.limit,
+        limit: location.limit,
         memory: preflight::MEMORY,
         dialect: facts.dialect.clone(),
         directory: &facts.directory,
@@ -402,7 +458,7 @@ pub async fn boot(
 }
 
 /// Environment and file with `name` removed from the list; `None` if the list does not contain it.
-fn without(
+fn without_plugin(
     environment: &Environment,
     text: &[u8],
     name: &str,
@@ -410,13 +466,16 @@ fn without(
 ) -> Option<(Environment, Vec<u8>)> {
     let mut environment = environment.clone();
     // A list in the environment overrides the file in every Kong version.
-    if let Some(key) = LISTS.iter().find(|key| environment.contains_key(**key)) {
+    if let Some(key) = LIST_VARIABLES
+        .iter()
+        .find(|key| environment.contains_key(**key))
+    {
         let list = environment.get(*key).cloned().unwrap_or_default();
         let names: Vec<&str> = list.split(',').map(str::trim).collect();
         let rest: Vec<&str> = names.iter().copied().filter(|n| *n != name).collect();
-        let left = rest.len() < names.len();
-        environment.insert((*key).to_owned(), list_of(&rest));
-        return left.then(|| (environment, text.to_vec()));
+        let was_listed = rest.len() < names.len();
+        environment.insert((*key).to_owned(), format_list(&rest));
+        return was_listed.then(|| (environment, text.to_vec()));
     }
     let conf = NodeConf::parse(text, grammar).ok()?;
     let names = conf.plugins().ok()?;
@@ -435,7 +494,7 @@ fn without(
                 .map(String::as_str)
                 .filter(|n| *n != name)
                 .collect();
-            environment.insert(LISTS[0].into(), list_of(&rest));
+            environment.insert(LIST_VARIABLES[0].into(), format_list(&rest));
             Some((environment, text.to_vec()))
         }
         (Err(_), _) => None,
@@ -446,30 +505,32 @@ fn without(
 pub fn remove_plugin(
     conf: &NodeConf,
     name: &str,
-    ours: &ManagedLuaPath,
+    managed_path: &ManagedLuaPath,
 ) -> Result<Vec<u8>, Failure> {
-    let link_dir = conf.link_dir(ours);
+    let link_dir = conf.link_dir(managed_path);
     conf.edit(
         &ConfChange {
             remove: [name.to_owned()].into(),
             link_dir,
             ..ConfChange::default()
         },
-        ours,
+        managed_path,
     )
 }
 
 /// What `kong migrations list` found wrong with the database.
-fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
-    let words = ended.words();
-    let left = left_to_do(&ended.stdout);
-    let (code, text) = match ended.code {
+fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
+    let words = output.words();
+    let outstanding = outstanding_migrations(&output.stdout);
+    let (code, text) = match output.code {
         Some(0) => return None,
-        Some(3) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
-        Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => {
-            (Code::MIGRATIONS_UNFINISHED, left)
+        Some(EXIT_NEEDS_BOOTSTRAP) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
+        Some(EXIT_PENDING_MIGRATIONS) if !DueMigrations::parse(&output.stdout).has_new() => {
+            (Code::MIGRATIONS_UNFINISHED, outstanding)
         }
-        Some(4 | 5) => (Code::MIGRATIONS_PENDING, left),
+        Some(EXIT_PENDING_MIGRATIONS | EXIT_NEW_MIGRATIONS) => {
+            (Code::MIGRATIONS_PENDING, outstanding)
+        }
         _ if kong_messages::is_about_database(&words) => {
             return Some(Failure::new(Code::DATABASE_UNREACHABLE, quote(&words)));
         }
@@ -485,12 +546,12 @@ fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
         .filter(|line| !line.trim().is_empty() && !line.starts_with("prefix directory"));
     Some(Failure::new(
         code,
-        quote(&lines.take(6).collect::<Vec<_>>().join(" ")),
+        quote(&lines.take(MAX_QUOTED_LINES).collect::<Vec<_>>().join(" ")),
     ))
 }
 
 /// The part of `kong migrations list` about migrations that are left to run.
-fn left_to_do(text: &str) -> &str {
+fn outstanding_migrations(text: &str) -> &str {
     let at = ["New migrations", "Pending migrations"]
         .iter()
         .filter_map(|mark| text.find(mark))
@@ -498,7 +559,7 @@ fn left_to_do(text: &str) -> &str {
     at.map_or(text, |at| &text[at..])
 }
 
-fn list_of(names: &[&str]) -> String {
+fn format_list(names: &[&str]) -> String {
     if names.is_empty() {
         "off".to_owned()
     } else {
@@ -506,20 +567,20 @@ fn list_of(names: &[&str]) -> String {
     }
 }
 
-fn tag(prefix: &Path) -> std::path::PathBuf {
+fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }
 
 /// Names of the entities in an exported configuration: the top-level `plugins` list has one object each.
 fn plugin_names(text: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let mut inside = false;
+    let mut is_in_plugins = false;
     for line in text.lines() {
         if !line.starts_with([' ', '-', '#']) && !line.is_empty() {
-            inside = line.trim_end() == "plugins:";
+            is_in_plugins = line.trim_end() == "plugins:";
         }
         let item = line.strip_prefix("- ").or_else(|| line.strip_prefix("  "));
-        if let (true, Some(name)) = (inside, item.and_then(|item| item.strip_prefix("name:"))) {
+        if is_in_plugins && let Some(name) = item.and_then(|item| item.strip_prefix("name:")) {
             names.insert(name.trim().trim_matches(['"', '\'']).to_owned());
         }
     }
@@ -534,10 +595,10 @@ mod tests {
     fn only_outstanding_migrations_are_shown() {
         let text = "Executed migrations:\n  core: 000_base\n\nNew migrations available:\n  foo: 000_base\n";
         assert_eq!(
-            left_to_do(text),
+            outstanding_migrations(text),
             "New migrations available:\n  foo: 000_base\n"
         );
-        assert_eq!(left_to_do("other words"), "other words");
+        assert_eq!(outstanding_migrations("other words"), "other words");
     }
 
     #[test]

@@ -4,10 +4,10 @@ use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, names_meant};
 use kctl_shared::codes::Code;
 
 use crate::facts::Conf;
-use crate::{Facts, Finding, Repair};
+use crate::{Facts, Finding, LineEdit, Repair};
 
-/// Settings without a `=`, or with a key in another spelling.
-pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+/// Finds settings without a `=`, or with a key in another spelling.
+pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let path = facts.conf_path.display();
     let ignored = conf.text.iter().flat_map(|text| text.ignored());
     ignored
@@ -23,45 +23,48 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
                 .about(key)
                 .detail(format!("`{shown}` is not in effect"))
                 .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
-            let edits = edits(&line.lines, line.line());
-            // If the right key is set too, the user has to say which of the two counts.
-            match (line.value.is_empty(), conf.values.contains_key(key)) {
-                (true, _) => finding,
-                (false, true) => finding.repair_if_allowed(edits),
-                (false, false) => finding.repair(edits),
+            let edits = replace_lines(&line.lines, line.line());
+            if line.value.is_empty() {
+                finding
+            } else if conf.values.contains_key(key) {
+                // The right key is set too, so the user has to say which of the two counts.
+                finding.repair_with_consent(edits)
+            } else {
+                finding.repair(edits)
             }
         })
         .collect()
 }
 
-/// Keys that are set on several lines.
-pub fn repeated(facts: &Facts, conf: &Conf) -> Vec<Finding> {
-    let repeated = conf.text.iter().flat_map(|text| text.repeated());
-    repeated
-        .filter_map(|repeated| several(facts, conf, &repeated))
+/// Finds keys that are set on several lines. Kong uses only the last one.
+pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+    let duplicate = conf.text.iter().flat_map(|text| text.repeated());
+    duplicate
+        .filter_map(|duplicate| report_duplicate_key(facts, conf, &duplicate))
         .collect()
 }
 
-fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Finding> {
+fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) -> Option<Finding> {
     let path = facts.conf_path.display();
-    let key = &repeated.key;
-    let counts = repeated.counts();
-    let (last, earlier) = repeated.settings.split_last()?;
-    let numbers = repeated.numbers();
+    let key = &duplicate.key;
+    let effective_line = duplicate.counts();
+    let (last, earlier) = duplicate.settings.split_last()?;
+    let numbers = duplicate.numbers();
     let message = format!(
-        "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {counts}"
+        "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {effective_line}"
     );
     let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
 
-    let joined = repeated.joined();
+    // The values of all lines in one, for the keys whose values can be merged.
+    let merged_value = duplicate.joined();
     if key == facts.key() {
-        let counted = names_meant(&last.value);
-        let mut lost = joined.as_deref().map(names_meant).unwrap_or_default();
-        lost.retain(|name| !counted.contains(name));
-        if !lost.is_empty() {
+        let effective_names = names_meant(&last.value);
+        let mut ignored_names = merged_value.as_deref().map(names_meant).unwrap_or_default();
+        ignored_names.retain(|name| !effective_names.contains(name));
+        if !ignored_names.is_empty() {
             finding = finding.detail(format!(
                 "only in lines that Kong ignores: {}",
-                lost.join(", ")
+                ignored_names.join(", ")
             ));
         }
     } else {
@@ -75,13 +78,14 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
         }
     }
 
-    let mut edits: Vec<(usize, Option<String>)> = earlier
+    // The repair deletes the earlier lines. It asks first if the merged value differs from Kong's.
+    let mut edits: Vec<LineEdit> = earlier
         .iter()
         .flat_map(|setting| setting.lines.clone())
         .map(|line| (line, None))
         .collect();
-    let finding = finding.fix(facts.then_load(&repeated.advice()));
-    Some(match joined {
+    let finding = finding.fix(facts.then_load(&duplicate.advice()));
+    Some(match merged_value {
         Some(value) if value == last.value => finding.repair(Repair::Lines(edits)),
         Some(value) => {
             let line = conf
@@ -89,19 +93,22 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
                 .as_ref()
                 .map(|text| text.line_with(key, &value))
                 .unwrap_or_default();
-            edits.extend(
-                last.lines
-                    .clone()
-                    .map(|number| (number, (number == counts).then(|| line.clone()))),
-            );
-            finding.repair_if_allowed(Repair::Lines(edits))
+            for number in last.lines.clone() {
+                let replacement = if number == effective_line {
+                    Some(line.clone())
+                } else {
+                    None
+                };
+                edits.push((number, replacement));
+            }
+            finding.repair_with_consent(Repair::Lines(edits))
         }
         None => finding,
     })
 }
 
-/// A plugin list that Kong splits into wrong names.
-pub fn list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
+/// Reports a plugin list that Kong splits into wrong names.
+pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
     let written = conf.values.get(list.key).cloned().unwrap_or_default();
     let names = list.names.join(",");
     let line = conf
@@ -119,18 +126,14 @@ pub fn list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
         list.names.join(", ")
     ))
     .fix(facts.then_load(&format!("change it to `{}`", list.line())))
-    .repair(edits(&list.lines, line))
+    .repair(replace_lines(&list.lines, line))
 }
 
-/// Replaces all `lines` with `text`.
-fn edits(lines: &[usize], text: String) -> Repair {
-    let others = lines.iter().skip(1).map(|line| (*line, None));
-    Repair::Lines(
-        lines
-            .first()
-            .map(|first| (*first, Some(text)))
-            .into_iter()
-            .chain(others)
-            .collect(),
-    )
+/// Replaces the first of `lines` with `text`, and deletes the others.
+fn replace_lines(lines: &[usize], text: String) -> Repair {
+    let mut edits: Vec<LineEdit> = lines.iter().map(|number| (*number, None)).collect();
+    if let Some((_, replacement)) = edits.first_mut() {
+        *replacement = Some(text);
+    }
+    Repair::Lines(edits)
 }

@@ -1,4 +1,8 @@
-//! Tests that every method places and removes releases, with the LuaRocks of this machine.
+//! Tests that each install method (`store`, `luarocks`, `path`) places and removes a release's files.
+//! The tests use the LuaRocks of this machine, and no Kong.
+//!
+//! *Staging* puts a release into the agent's own directory. *Deploying* installs it from there into a
+//! shared LuaRocks tree. *Linking* makes a directory of links for Kong's Lua path.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -15,9 +19,22 @@ use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::ReleaseRef;
+use kctl_shared::spec::{Failure, ReleaseRef};
 use tempfile::TempDir;
 
+/// The number of files in each plugin of [`package`].
+const PLUGIN_FILES: usize = 4;
+/// LuaRocks installs into a tree of the agent's own: from a packed rock, or from sources.
+const PRIVATE_TREE: Method = Method::Luarocks {
+    tree: None,
+    make: false,
+};
+const PRIVATE_TREE_FROM_SOURCE: Method = Method::Luarocks {
+    tree: None,
+    make: true,
+};
+
+/// The plugin files of a node, in a temporary directory.
 struct Node {
     dir: TempDir,
     packages: Packages,
@@ -48,29 +65,54 @@ fn release(package: &Package, method: &Method) -> ReleaseRef {
     ReleaseRef::new(package.version.clone(), package.digest()).by(method.clone())
 }
 
-fn tree(dir: &Path, make: bool) -> Method {
+fn shared_tree(dir: &Path) -> Method {
     Method::Luarocks {
         tree: Some(dir.to_str().unwrap().to_owned()),
-        make,
+        make: false,
     }
 }
 
-fn luarocks(tree: &Path, args: &[&str]) -> String {
+fn shared_tree_from_source(dir: &Path) -> Method {
+    Method::Luarocks {
+        tree: Some(dir.to_str().unwrap().to_owned()),
+        make: true,
+    }
+}
+
+/// Writes a file, and the directories above it.
+fn write_file(path: &Path, content: impl AsRef<[u8]>) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}
+
+/// Installs the rock whose rockspec is in `sources`, as a user would without kctl.
+fn install_foreign_rock(tree: &Path, sources: &Path) {
+    let output = Command::new("luarocks")
+        .args(["--lua-version=5.1", "--tree"])
+        .arg(tree)
+        .args(["make", "--deps-mode=none"])
+        .current_dir(sources)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn run_luarocks(tree: &Path, args: &[&str]) -> String {
     let mut command = Command::new("luarocks");
     command
         .args(["--lua-version=5.1", "--tree"])
         .arg(tree)
         .args(args);
-    let ran = command
+    let output = command
         .output()
         .expect("luarocks is installed (tests/run does it)");
-    String::from_utf8_lossy(&ran.stdout).into_owned()
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn wanted(list: &[(&Package, &Method)]) -> WantedPlugins {
     let listed = list
         .iter()
-        .map(|(p, m)| (p.plugin.clone(), release(p, m)))
+        .map(|(package, method)| (package.plugin.clone(), release(package, method)))
         .collect();
     WantedPlugins {
         listed,
@@ -79,24 +121,17 @@ fn wanted(list: &[(&Package, &Method)]) -> WantedPlugins {
 }
 
 /// Plain files below `dir`, relative to it.
-fn files(dir: &Path) -> BTreeSet<String> {
+fn list_files(dir: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut todo = vec![dir.to_owned()];
     while let Some(next) = todo.pop() {
         for entry in fs::read_dir(&next).into_iter().flatten().flatten() {
-            match entry.file_type().unwrap().is_dir() {
-                true => todo.push(entry.path()),
-                false => drop(
-                    found.insert(
-                        entry
-                            .path()
-                            .strip_prefix(dir)
-                            .unwrap()
-                            .to_str()
-                            .unwrap()
-                            .into(),
-                    ),
-                ),
+            let path = entry.path();
+            if entry.file_type().unwrap().is_dir() {
+                todo.push(path);
+            } else {
+                let relative = path.strip_prefix(dir).unwrap();
+                found.insert(relative.to_str().unwrap().into());
             }
         }
     }
@@ -114,31 +149,36 @@ impl Node {
         self.dir.path().join(inner)
     }
 
-    async fn stage(&self, package: &Package, method: &Method) -> Result<(), String> {
+    async fn stage(&self, package: &Package, method: &Method) -> Result<(), Failure> {
         let artifact = Bytes::from(package.to_artifact());
-        let staged = self
-            .packages
+        self.packages
             .stage(&package.plugin, &release(package, method), artifact, None)
-            .await;
-        staged.map_err(|f| f.code.to_string())
-    }
-
-    async fn deploy(&self, list: &[(&Package, &Method)]) -> Result<(), String> {
-        self.packages
-            .deploy(&wanted(list))
             .await
-            .map_err(|f| f.code.to_string())
     }
 
-    async fn remove(&self, package: &Package, method: &Method) -> Result<(), String> {
+    /// Expects staging to fail with `code`, and returns the failure.
+    async fn assert_stage_fails(&self, package: &Package, method: &Method, code: Code) -> Failure {
+        let failure = self.stage(package, method).await.unwrap_err();
+        assert_eq!(failure.code, code, "{failure}");
+        failure
+    }
+
+    async fn deploy(&self, list: &[(&Package, &Method)]) -> Result<(), Failure> {
+        self.packages.deploy(&wanted(list)).await
+    }
+
+    async fn remove(&self, package: &Package, method: &Method) -> Result<(), Failure> {
         let placement = release(package, method).placement();
-        self.packages
-            .remove(&package.plugin, &placement)
-            .await
-            .map_err(|f| f.code.to_string())
+        self.packages.remove(&package.plugin, &placement).await
     }
 
-    fn stored(&self, package: &Package) -> usize {
+    /// Whether the staged files have the release's digest.
+    fn is_intact(&self, package: &Package, method: &Method) -> bool {
+        let placement = release(package, method).placement();
+        self.packages.verify(&package.plugin, &placement)
+    }
+
+    fn count_placements(&self, package: &Package) -> usize {
         self.packages
             .stored()
             .get(&package.plugin)
@@ -146,7 +186,7 @@ impl Node {
     }
 
     /// The link to the first plugin in a new link directory.
-    fn linked(&self, number: u64, list: &[(&Package, &Method)], links: Links) -> PathBuf {
+    fn link_plugin(&self, number: u64, list: &[(&Package, &Method)], links: Links) -> PathBuf {
         let link_dir = self
             .packages
             .link(number, &wanted(list), links)
@@ -174,7 +214,7 @@ fn assert_readable(top: &Path, dir: &Path) {
             step.display()
         );
     }
-    for file in files(dir) {
+    for file in list_files(dir) {
         assert_eq!(
             fs::metadata(dir.join(&file)).unwrap().permissions().mode() & 0o777,
             0o644,
@@ -186,105 +226,100 @@ fn assert_readable(top: &Path, dir: &Path) {
 #[tokio::test]
 async fn methods_in_the_agents_own_directory_place_and_remove() {
     let node = Node::new();
-    let methods = [
-        Method::Store,
-        Method::Luarocks {
-            tree: None,
-            make: false,
-        },
-        Method::Luarocks {
-            tree: None,
-            make: true,
-        },
-    ];
+    let methods = [Method::Store, PRIVATE_TREE, PRIVATE_TREE_FROM_SOURCE];
     let package = package("hello_World", "1.2.3-rc1");
     for (number, method) in methods.iter().enumerate() {
         node.stage(&package, method).await.unwrap();
         // Staging again changes nothing.
         node.stage(&package, method).await.unwrap();
-        assert_eq!(node.stored(&package), 1);
-        assert!(
-            node.packages
-                .verify(&package.plugin, &release(&package, method).placement())
-        );
-        let link = node.linked(number as u64, &[(&package, method)], Links::Placed);
-        let real = fs::canonicalize(&link).unwrap();
-        assert_eq!(files(&real).len(), 4, "{method}");
-        assert_readable(&node.path("lua"), &real);
+        assert_eq!(node.count_placements(&package), 1);
+        assert!(node.is_intact(&package, method));
+
+        let link = node.link_plugin(number as u64, &[(&package, method)], Links::Placed);
+        let real_dir = fs::canonicalize(&link).unwrap();
+        assert_eq!(list_files(&real_dir).len(), PLUGIN_FILES, "{method}");
+        assert_readable(&node.path("lua"), &real_dir);
         if let Method::Luarocks { .. } = method {
-            let root = real.ancestors().nth(6).unwrap();
+            // The plugin is in share/lua/5.1/kong/plugins/NAME of its tree.
+            let root = real_dir.ancestors().nth(6).unwrap();
             assert!(
-                luarocks(root, &["list", "--porcelain"])
+                run_luarocks(root, &["list", "--porcelain"])
                     .contains("kong-plugin-hello_world\t1.2.3.rc1-1\t")
             );
         }
+
+        // Removing twice is no error.
         node.remove(&package, method).await.unwrap();
         node.remove(&package, method).await.unwrap();
-        assert_eq!(node.stored(&package), 0);
-        assert!(!real.exists());
+        assert_eq!(node.count_placements(&package), 0);
+        assert!(!real_dir.exists());
     }
     assert_eq!(
-        files(&node.path("lua")).len(),
+        list_files(&node.path("lua")).len(),
         methods.len(),
-        "only the links of the generations are left"
+        "only the links in the link directories are left"
     );
 }
 
 #[tokio::test]
 async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
-    for make in [false, true] {
+    for method_for in [shared_tree, shared_tree_from_source] {
         let node = Node::new();
         let root = node.path("tree");
-        let method = tree(&root, make);
+        let method = method_for(&root);
         // A module that kctl did not install is already there.
         let other = root.join("share/lua/5.1/resty/other.lua");
-        fs::create_dir_all(other.parent().unwrap()).unwrap();
-        fs::write(&other, "return 1").unwrap();
+        write_file(&other, "return 1");
         let old = package("hello", "1.0.0");
         let new = package("hello", "1.1.0");
-        let place = root.join("share/lua/5.1/kong/plugins/hello");
+        let plugin_dir = root.join("share/lua/5.1/kong/plugins/hello");
 
+        // Install. Links lead either to the tree, or to the agent's own copy.
         node.stage(&old, &method).await.unwrap();
-        assert!(!place.exists(), "staging does not touch the tree");
+        assert!(!plugin_dir.exists(), "staging does not touch the tree");
         node.deploy(&[(&old, &method)]).await.unwrap();
-        assert_eq!(files(&place).len(), 4);
-        assert_readable(&root, &fs::canonicalize(&place).unwrap());
+        assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES);
+        assert_readable(&root, &fs::canonicalize(&plugin_dir).unwrap());
         assert_eq!(
-            fs::canonicalize(node.linked(1, &[(&old, &method)], Links::Placed)).unwrap(),
-            fs::canonicalize(&place).unwrap()
+            fs::canonicalize(node.link_plugin(1, &[(&old, &method)], Links::Placed)).unwrap(),
+            fs::canonicalize(&plugin_dir).unwrap()
         );
         assert!(
-            node.linked(2, &[(&old, &method)], Links::Kept)
+            node.link_plugin(2, &[(&old, &method)], Links::Kept)
                 .canonicalize()
                 .unwrap()
                 .starts_with(node.path("lua"))
         );
 
+        // Upgrade.
         node.stage(&new, &method).await.unwrap();
         assert!(
             node.packages
                 .replaces(&wanted(&[(&new, &method)]), &wanted(&[(&old, &method)]))
         );
         node.deploy(&[(&new, &method)]).await.unwrap();
-        let listed = luarocks(&root, &["list", "--porcelain"]);
+        let listed = run_luarocks(&root, &["list", "--porcelain"]);
         assert!(listed.contains("\t1.1.0-1\t"), "{listed}");
         assert!(!listed.contains("\t1.0.0-1\t"), "{listed}");
+
         // Back to the former release. Removing the other one does not touch the files of the installed one.
         node.deploy(&[(&old, &method)]).await.unwrap();
         assert!(
-            fs::read_to_string(place.join("handler.lua"))
+            fs::read_to_string(plugin_dir.join("handler.lua"))
                 .unwrap()
                 .contains("1.0.0")
         );
         node.remove(&new, &method).await.unwrap();
-        assert_eq!(files(&place).len(), 4);
+        assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES);
 
+        // Remove. Only the foreign module stays.
         node.remove(&old, &method).await.unwrap();
-        assert!(!place.exists());
+        assert!(!plugin_dir.exists());
         assert!(!root.join("lib/luarocks/kctl").exists());
-        assert_eq!(luarocks(&root, &["list", "--porcelain"]), "");
+        assert_eq!(run_luarocks(&root, &["list", "--porcelain"]), "");
         assert!(other.exists());
-        assert_eq!((node.stored(&old), node.stored(&new)), (0, 0));
+        assert_eq!(node.count_placements(&old), 0);
+        assert_eq!(node.count_placements(&new), 0);
     }
 }
 
@@ -292,20 +327,19 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
 async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     let node = Node::new();
     let root = node.path("tree");
-    let method = tree(&root, false);
+    let method = shared_tree(&root);
     let package = package("hello", "1.0.0");
-    let place = root.join("share/lua/5.1/kong/plugins/hello");
+    let plugin_dir = root.join("share/lua/5.1/kong/plugins/hello");
 
     // A copy by hand.
-    fs::create_dir_all(&place).unwrap();
-    fs::write(place.join("handler.lua"), "return 2").unwrap();
-    let before = files(&root);
-    assert_eq!(
-        node.stage(&package, &method).await.unwrap_err(),
-        "MODULE_OWNED_BY"
-    );
-    assert_eq!((files(&root), node.stored(&package)), (before, 0));
-    fs::remove_dir_all(&place).unwrap();
+    fs::create_dir_all(&plugin_dir).unwrap();
+    fs::write(plugin_dir.join("handler.lua"), "return 2").unwrap();
+    let before = list_files(&root);
+    node.assert_stage_fails(&package, &method, Code::MODULE_OWNED_BY)
+        .await;
+    assert_eq!(list_files(&root), before);
+    assert_eq!(node.count_placements(&package), 0);
+    fs::remove_dir_all(&plugin_dir).unwrap();
 
     // Another rock that has one of the modules.
     let sources = node.path("sources");
@@ -314,32 +348,24 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     let spec = "package = \"extras\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
                 build = { type = \"builtin\", modules = { [\"kong.plugins.hello.extra\"] = \"extra.lua\" } }\n";
     fs::write(sources.join("extras-1.0-1.rockspec"), spec).unwrap();
-    let made = Command::new("luarocks")
-        .args(["--lua-version=5.1", "--tree"])
-        .arg(&root)
-        .args(["make", "--deps-mode=none"])
-        .current_dir(&sources)
-        .output()
-        .unwrap();
-    assert!(made.status.success(), "{made:?}");
-    let before = files(&root);
-    let artifact = Bytes::from(package.to_artifact());
-    let refused = node
-        .packages
-        .stage(&package.plugin, &release(&package, &method), artifact, None)
-        .await
-        .unwrap_err();
-    assert_eq!(refused.code, Code::MODULE_OWNED_BY);
-    assert!(refused.message.contains("extras 1.0-1"), "{refused}");
-    assert_eq!(files(&root), before);
-    luarocks(&root, &["remove", "extras"]);
+    install_foreign_rock(&root, &sources);
+    let before = list_files(&root);
+    let failure = node
+        .assert_stage_fails(&package, &method, Code::MODULE_OWNED_BY)
+        .await;
+    assert!(failure.message.contains("extras 1.0-1"), "{failure}");
+    assert_eq!(list_files(&root), before);
+    run_luarocks(&root, &["remove", "extras"]);
 
     // Foreign files that were added later stay.
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
-    fs::write(place.join("by-hand.lua"), "return 4").unwrap();
+    fs::write(plugin_dir.join("by-hand.lua"), "return 4").unwrap();
     node.remove(&package, &method).await.unwrap();
-    assert_eq!(files(&place), BTreeSet::from(["by-hand.lua".to_owned()]));
+    assert_eq!(
+        list_files(&plugin_dir),
+        BTreeSet::from(["by-hand.lua".to_owned()])
+    );
     let notices = node.packages.notices();
     assert_eq!(notices[0].code, Code::FILES_LEFT);
     assert!(notices[0].message.contains("by-hand.lua"), "{notices:?}");
@@ -349,31 +375,33 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
 async fn interrupted_removals_and_installations_are_finished() {
     let node = Node::new();
     let root = node.path("tree");
-    let method = tree(&root, false);
+    let method = shared_tree(&root);
     let package = package("hello", "1.0.0");
-    let place = root.join("share/lua/5.1/kong/plugins/hello");
+    let plugin_dir = root.join("share/lua/5.1/kong/plugins/hello");
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
+
     // LuaRocks forgot the rock, and half of its files are still there.
-    let half = fs::read(place.join("lib/init.lua")).unwrap();
-    luarocks(&root, &["remove", "kong-plugin-hello"]);
-    fs::create_dir_all(place.join("lib")).unwrap();
-    fs::write(place.join("lib/init.lua"), half).unwrap();
+    let leftover = fs::read(plugin_dir.join("lib/init.lua")).unwrap();
+    run_luarocks(&root, &["remove", "kong-plugin-hello"]);
+    fs::create_dir_all(plugin_dir.join("lib")).unwrap();
+    fs::write(plugin_dir.join("lib/init.lua"), leftover).unwrap();
     node.remove(&package, &method).await.unwrap();
-    assert!(!place.exists());
+    assert!(!plugin_dir.exists());
+
     // The same for an installation.
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
-    fs::remove_file(place.join("schema.lua")).unwrap();
+    fs::remove_file(plugin_dir.join("schema.lua")).unwrap();
     fs::remove_dir_all(root.join("lib/luarocks/rocks-5.1/kong-plugin-hello")).unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
-    assert_eq!(files(&place).len(), 4);
+    assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES);
 }
 
-/// A LuaRocks that counts its changes to the disk. It dies right before change number N, where N is in the file
-/// `die_at`. Without that file, it does not die.
-const MORTAL: &str = r#"
-local here = os.getenv("MORTAL")
+/// Lua code that makes LuaRocks count its changes to the disk in the file `done`. It kills LuaRocks
+/// right before change number N, if the file `die_at` contains N.
+const CRASH_HOOK: &str = r#"
+local here = os.getenv("HOOK_DIR")
 local execute, open = os.execute, io.open
 local function number(name)
    local file = open(here .. "/" .. name)
@@ -382,7 +410,7 @@ local function number(name)
    return found
 end
 local die_at = number("die_at")
-local function deed(what)
+local function count_change(what)
    local done = (number("done") or 0) + 1
    local file = open(here .. "/done", "w")
    file:write(done, "\n", what, "\n")
@@ -395,45 +423,49 @@ end
 for _, name in ipairs { "rename", "remove", "execute" } do
    local call = os[name]
    os[name] = function(what, ...)
-      if changes(name, what or "") then deed(name .. " " .. tostring(what)) end
+      if changes(name, what or "") then count_change(name .. " " .. tostring(what)) end
       return call(what, ...)
    end
 end
 io.open = function(path, mode)
-   if mode and mode:find("[wa]") then deed("open " .. path) end
+   if mode and mode:find("[wa]") then count_change("open " .. path) end
    return open(path, mode)
 end
 "#;
 
-/// A tree with a foreign rock in it, and a LuaRocks that dies at a given change.
+/// A tree with a foreign rock in it, and a LuaRocks that crashes at a given change.
 struct CrashingLuarocks {
     node: Node,
     tree: PathBuf,
-    foreign: BTreeSet<String>,
+    /// The files of the tree before kctl has touched it.
+    foreign_files: BTreeSet<String>,
 }
 
 impl CrashingLuarocks {
     fn new() -> Self {
         let mut node = Node::new();
+
+        // Wrap both programs in scripts that load the hook first.
         let dir = node.path("bin");
         fs::create_dir_all(&dir).unwrap();
-        fs::write(dir.join("mortal.lua"), MORTAL).unwrap();
+        fs::write(dir.join("crash_hook.lua"), CRASH_HOOK).unwrap();
         for bin in ["luarocks", "luarocks-admin"] {
-            let at = std::env::split_paths(&std::env::var_os("PATH").unwrap())
+            let program = std::env::split_paths(&std::env::var_os("PATH").unwrap())
                 .find(|d| d.join(bin).is_file());
-            let at = at
+            let program = program
                 .expect("LuaRocks is installed (tests/run does it)")
                 .join(bin);
             let dir = dir.display();
-            let at = at.display();
+            let program = program.display();
             let script = format!(
-                "#!/bin/sh\nMORTAL={dir} exec lua -e 'dofile(\"{dir}/mortal.lua\")' {at} \"$@\"\n"
+                "#!/bin/sh\nHOOK_DIR={dir} exec lua -e 'dofile(\"{dir}/crash_hook.lua\")' {program} \"$@\"\n"
             );
             let path = node.path("bin").join(bin);
             fs::write(&path, script).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         }
-        node.packages = Packages::open(&node.path("mortal"), Some(dir.join("luarocks"))).unwrap();
+        node.packages = Packages::open(&node.path("crashing"), Some(dir.join("luarocks"))).unwrap();
+
         let tree = node.path("tree");
         let sources = node.path("sources");
         fs::create_dir_all(&sources).unwrap();
@@ -441,71 +473,63 @@ impl CrashingLuarocks {
         let spec = "package = \"other\"\nversion = \"1.0-1\"\nsource = { url = \"file://x\" }\n\
                     build = { type = \"builtin\", modules = { [\"kong.plugins.other.handler\"] = \"other.lua\" } }\n";
         fs::write(sources.join("other-1.0-1.rockspec"), spec).unwrap();
-        let mut make = Command::new("luarocks");
-        make.args(["--lua-version=5.1", "--tree"])
-            .arg(&tree)
-            .args(["make", "--deps-mode=none"]);
-        let made = make.current_dir(&sources).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-        let foreign = files(&tree);
+        install_foreign_rock(&tree, &sources);
+        let foreign_files = list_files(&tree);
         Self {
             node,
             tree,
-            foreign,
+            foreign_files,
         }
     }
 
-    fn die_at(&self, deed: Option<u32>) {
+    /// Resets the count, and lets LuaRocks crash before the change with this number, or never.
+    fn crash_before(&self, change_number: Option<u32>) {
         let path = |name: &str| self.node.path("bin").join(name);
         let _ = fs::remove_file(path("done"));
-        match deed {
-            Some(deed) => fs::write(path("die_at"), deed.to_string()).unwrap(),
+        match change_number {
+            Some(change_number) => fs::write(path("die_at"), change_number.to_string()).unwrap(),
             None => drop(fs::remove_file(path("die_at"))),
         }
     }
 
     /// What LuaRocks was about to do when it died.
-    fn last_deed(&self) -> String {
+    fn last_change(&self) -> String {
         fs::read_to_string(self.node.path("bin/done"))
             .unwrap_or_default()
             .replace('\n', " ")
     }
 
-    async fn place(&self, package: &Package) -> Result<(), String> {
-        let method = tree(&self.tree, false);
+    async fn install(&self, package: &Package) -> Result<(), Failure> {
+        let method = shared_tree(&self.tree);
         self.node.stage(package, &method).await?;
         self.node.deploy(&[(package, &method)]).await
     }
 
     /// Checks that the tree has the unchanged foreign rock and, of our plugin, only this release.
-    fn assert_holds(&self, package: Option<&Package>, what: &str) {
-        let listed = luarocks(&self.tree, &["list", "--porcelain"]);
-        let mine: Vec<&str> = listed
+    fn assert_tree_has(&self, package: Option<&Package>, context: &str) {
+        let listed = run_luarocks(&self.tree, &["list", "--porcelain"]);
+        let own_rocks: Vec<&str> = listed
             .lines()
             .filter(|l| !l.starts_with("other\t1.0-1\t"))
             .collect();
-        assert_eq!(listed.lines().count(), mine.len() + 1, "{what}: {listed}");
+        assert_eq!(
+            listed.lines().count(),
+            own_rocks.len() + 1,
+            "{context}: {listed}"
+        );
         match package {
             None => {
-                assert!(mine.is_empty(), "{what}: {listed}");
-                assert_eq!(files(&self.tree), self.foreign, "{what}");
+                assert!(own_rocks.is_empty(), "{context}: {listed}");
+                assert_eq!(list_files(&self.tree), self.foreign_files, "{context}");
             }
             Some(package) => {
                 let line = format!("kong-plugin-hello\t{}-1\t", package.version);
-                assert!(mine.len() == 1, "{what}: {listed}");
-                assert!(mine[0].starts_with(&line), "{what}: {listed}");
-                let method = tree(&self.tree, false);
-                assert!(
-                    self.node
-                        .packages
-                        .verify(&package.plugin, &release(package, &method).placement()),
-                    "{what}"
-                );
-                assert_eq!(
-                    files(&self.tree.join("share/lua/5.1/kong/plugins/hello")).len(),
-                    4,
-                    "{what}"
-                );
+                assert_eq!(own_rocks.len(), 1, "{context}: {listed}");
+                assert!(own_rocks[0].starts_with(&line), "{context}: {listed}");
+                let method = shared_tree(&self.tree);
+                assert!(self.node.is_intact(package, &method), "{context}");
+                let plugin_dir = self.tree.join("share/lua/5.1/kong/plugins/hello");
+                assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES, "{context}");
             }
         }
     }
@@ -519,60 +543,70 @@ enum Change {
 }
 
 /// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if nothing had happened.
-async fn every_death_is_survived(change: Change) {
-    let mortal = CrashingLuarocks::new();
-    let one = package("hello", "1.0.0");
-    let two = package("hello", "2.0.0");
-    let method = tree(&mortal.tree, false);
-    for deed in 1.. {
-        let (first, last) = match change {
-            Change::Install => (None, Some(&one)),
-            Change::Upgrade => (Some(&one), Some(&two)),
-            Change::Remove => (Some(&one), None),
+async fn crash_before_each_change(change: Change) {
+    let fixture = CrashingLuarocks::new();
+    let old = package("hello", "1.0.0");
+    let new = package("hello", "2.0.0");
+    let method = shared_tree(&fixture.tree);
+    for change_number in 1.. {
+        let (before, after) = match change {
+            Change::Install => (None, Some(&old)),
+            Change::Upgrade => (Some(&old), Some(&new)),
+            Change::Remove => (Some(&old), None),
         };
-        if let Some(first) = first {
-            mortal.place(first).await.unwrap();
+        if let Some(before) = before {
+            fixture.install(before).await.unwrap();
         }
-        let go = async || match last {
-            Some(last) => mortal.place(last).await,
-            None => mortal.node.remove(&one, &method).await,
+        let run_change = async || match after {
+            Some(after) => fixture.install(after).await,
+            None => fixture.node.remove(&old, &method).await,
         };
-        mortal.die_at(Some(deed));
-        let died = go().await;
-        let what = format!("{change:?}, death before deed {}", mortal.last_deed());
-        mortal.die_at(None);
-        if died.is_err() {
-            go().await.unwrap_or_else(|code| panic!("{what}: {code}"));
+
+        fixture.crash_before(Some(change_number));
+        let first_try = run_change().await;
+        let context = format!("{change:?}, crash before change {}", fixture.last_change());
+        fixture.crash_before(None);
+        if first_try.is_err() {
+            run_change()
+                .await
+                .unwrap_or_else(|failure| panic!("{context}: {failure}"));
         }
-        mortal.assert_holds(last, &what);
-        for package in [&two, &one] {
-            mortal
+        fixture.assert_tree_has(after, &context);
+
+        // Clean up for the next round. That has to work after a crash too.
+        for package in [&new, &old] {
+            fixture
                 .node
                 .remove(package, &method)
                 .await
-                .unwrap_or_else(|code| panic!("{what}, removal: {code}"));
+                .unwrap_or_else(|failure| panic!("{context}, removal: {failure}"));
         }
-        mortal.assert_holds(None, &what);
-        if died.is_ok() {
-            assert!(deed > 5, "LuaRocks does more than {deed} things");
+        fixture.assert_tree_has(None, &context);
+
+        // Without a crash, the number is past LuaRocks's last change.
+        if first_try.is_ok() {
+            assert!(
+                change_number > 5,
+                "LuaRocks does more than {change_number} things"
+            );
             return;
         }
     }
 }
 
 #[tokio::test]
-async fn an_installation_survives_every_death_of_luarocks() {
-    every_death_is_survived(Change::Install).await;
+async fn an_installation_survives_every_crash_of_luarocks() {
+    crash_before_each_change(Change::Install).await;
 }
 
 #[tokio::test]
-async fn an_upgrade_survives_every_death_of_luarocks() {
-    every_death_is_survived(Change::Upgrade).await;
+async fn an_upgrade_survives_every_crash_of_luarocks() {
+    crash_before_each_change(Change::Upgrade).await;
 }
 
 #[tokio::test]
-async fn a_removal_survives_every_death_of_luarocks() {
-    every_death_is_survived(Change::Remove).await;
+async fn a_removal_survives_every_crash_of_luarocks() {
+    crash_before_each_change(Change::Remove).await;
 }
 
 #[tokio::test]
@@ -580,17 +614,21 @@ async fn nodes_of_one_machine_may_share_a_tree() {
     let one = Node::new();
     let two = Node::new();
     let root = one.path("tree");
-    let method = tree(&root, false);
+    let method = shared_tree(&root);
     let package = package("hello", "1.0.0");
-    let place = root.join("share/lua/5.1/kong/plugins/hello");
+    let plugin_dir = root.join("share/lua/5.1/kong/plugins/hello");
     for node in [&one, &two] {
         node.stage(&package, &method).await.unwrap();
         node.deploy(&[(&package, &method)]).await.unwrap();
     }
     one.remove(&package, &method).await.unwrap();
-    assert_eq!(files(&place).len(), 4, "the other node still needs it");
+    assert_eq!(
+        list_files(&plugin_dir).len(),
+        PLUGIN_FILES,
+        "the other node still needs it"
+    );
     two.remove(&package, &method).await.unwrap();
-    assert!(!place.exists());
+    assert!(!plugin_dir.exists());
 }
 
 #[tokio::test]
@@ -598,55 +636,47 @@ async fn the_same_release_can_change_its_method() {
     let node = Node::new();
     let root = node.path("tree");
     let package = package("hello", "1.0.0");
-    let place = root.join("share/lua/5.1/kong/plugins/hello");
-    let rock = tree(&root, false);
-    let made = tree(&root, true);
-    for method in [&Method::Store, &rock, &made] {
+    let plugin_dir = root.join("share/lua/5.1/kong/plugins/hello");
+    let from_rock = shared_tree(&root);
+    let from_source = shared_tree_from_source(&root);
+    for method in [&Method::Store, &from_rock, &from_source] {
         node.stage(&package, method).await.unwrap();
         node.deploy(&[(&package, method)]).await.unwrap();
     }
-    assert_eq!(node.stored(&package), 3);
-    node.remove(&package, &rock).await.unwrap();
+    assert_eq!(node.count_placements(&package), 3);
+    node.remove(&package, &from_rock).await.unwrap();
     assert_eq!(
-        files(&place).len(),
-        4,
+        list_files(&plugin_dir).len(),
+        PLUGIN_FILES,
         "it is still there by the other method"
     );
-    node.remove(&package, &made).await.unwrap();
-    assert!(!place.exists());
-    assert!(node.packages.verify(
-        &package.plugin,
-        &release(&package, &Method::Store).placement()
-    ));
+    node.remove(&package, &from_source).await.unwrap();
+    assert!(!plugin_dir.exists());
+    assert!(node.is_intact(&package, &Method::Store));
 }
 
 #[tokio::test]
-async fn an_unwritable_tree_and_a_missing_luarocks_are_errors() {
+async fn an_unwritable_tree_is_an_error() {
     let node = Node::new();
     let package = package("hello", "1.0.0");
+    // Not even root can make a directory below a file.
     fs::write(node.path("file"), "").unwrap();
-    assert_eq!(
-        node.stage(&package, &tree(&node.path("file/tree"), false))
-            .await
-            .unwrap_err(),
-        "TREE_NOT_WRITABLE"
-    );
-    let none = Packages::open(&node.path("lua"), Some("/nowhere/luarocks".into())).unwrap();
-    for method in [
-        Method::Luarocks {
-            tree: None,
-            make: false,
-        },
-        tree(&node.path("tree"), false),
-    ] {
-        let artifact = Bytes::from(package.to_artifact());
-        let refused = none
-            .stage(&package.plugin, &release(&package, &method), artifact, None)
-            .await
-            .unwrap_err();
-        assert_eq!(refused.code, Code::LUAROCKS_NOT_FOUND);
+    let method = shared_tree(&node.path("file/tree"));
+    node.assert_stage_fails(&package, &method, Code::TREE_NOT_WRITABLE)
+        .await;
+    assert_eq!(node.count_placements(&package), 0);
+}
+
+#[tokio::test]
+async fn a_missing_luarocks_is_an_error() {
+    let mut node = Node::new();
+    node.packages = Packages::open(&node.path("lua"), Some("/nowhere/luarocks".into())).unwrap();
+    let package = package("hello", "1.0.0");
+    for method in [PRIVATE_TREE, shared_tree(&node.path("tree"))] {
+        node.assert_stage_fails(&package, &method, Code::LUAROCKS_NOT_FOUND)
+            .await;
     }
-    assert_eq!(node.stored(&package), 0);
+    assert_eq!(node.count_placements(&package), 0);
 }
 
 #[tokio::test]
@@ -654,75 +684,57 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
     let node = Node::new();
     let package = package("hello", "1.0.0");
     let root = node.path("by-hand");
-    let place = root.join("kong/plugins/hello");
+    let plugin_dir = root.join("kong/plugins/hello");
     for file in &package.files {
-        let path = place.join(&file.entry.path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, &file.bytes).unwrap();
+        write_file(&plugin_dir.join(&file.entry.path), &file.bytes);
     }
-    let by = |dir: &Path| Method::Path {
+    let in_dir = |dir: &Path| Method::Path {
         dir: Some(dir.to_str().unwrap().into()),
     };
-    // The directory itself, one above, or wherever Lua finds it.
-    for (number, method) in [by(&root), by(&place)].iter().enumerate() {
+
+    // The method names the Lua root, or the plugin's directory itself.
+    for (number, method) in [in_dir(&root), in_dir(&plugin_dir)].iter().enumerate() {
         node.stage(&package, method).await.unwrap();
-        let link = node.linked(number as u64, &[(&package, method)], Links::Placed);
-        assert_eq!(link.canonicalize().unwrap(), place.canonicalize().unwrap());
+        let link = node.link_plugin(number as u64, &[(&package, method)], Links::Placed);
+        assert_eq!(
+            link.canonicalize().unwrap(),
+            plugin_dir.canonicalize().unwrap()
+        );
         node.remove(&package, method).await.unwrap();
-        assert_eq!((files(&place).len(), node.stored(&package)), (4, 0));
+        assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES);
+        assert_eq!(node.count_placements(&package), 0);
     }
-    let found = Method::Path { dir: None };
+
+    // Without a directory, the agent searches the Lua path.
+    let on_lua_path = Method::Path { dir: None };
     let lua_path = format!("/nowhere/?.lua;{}/?.lua", root.display());
     let artifact = Bytes::from(package.to_artifact());
     node.packages
         .stage(
             &package.plugin,
-            &release(&package, &found),
+            &release(&package, &on_lua_path),
             artifact,
             Some(&lua_path),
         )
         .await
         .unwrap();
-    assert!(
-        node.packages
-            .verify(&package.plugin, &release(&package, &found).placement())
-    );
+    assert!(node.is_intact(&package, &on_lua_path));
 
-    fs::write(place.join("schema.lua"), "return 7").unwrap();
-    fs::write(place.join("more.lua"), "return 8").unwrap();
-    assert!(
-        !node
-            .packages
-            .verify(&package.plugin, &release(&package, &found).placement())
-    );
-    let artifact = Bytes::from(package.to_artifact());
-    let refused = node
-        .packages
-        .stage(
-            &package.plugin,
-            &release(&package, &by(&root)),
-            artifact,
-            None,
-        )
-        .await
-        .unwrap_err();
-    assert_eq!(refused.code, Code::PATH_DIFFERS);
-    assert!(
-        refused
-            .message
-            .contains("more.lua is not part of the release, schema.lua has different content"),
-        "{refused}"
-    );
-    assert_eq!(
-        node.stage(&package, &by(&node.path("nowhere")))
-            .await
-            .unwrap_err(),
-        "PATH_NOT_FOUND"
-    );
-    assert_eq!(
-        node.stage(&package, &found).await.unwrap_err(),
-        "PATH_NOT_FOUND"
-    );
+    // Changed files are noticed and named.
+    fs::write(plugin_dir.join("schema.lua"), "return 7").unwrap();
+    fs::write(plugin_dir.join("more.lua"), "return 8").unwrap();
+    assert!(!node.is_intact(&package, &on_lua_path));
+    let failure = node
+        .assert_stage_fails(&package, &in_dir(&root), Code::PATH_DIFFERS)
+        .await;
+    let differences = "more.lua is not part of the release, schema.lua has different content";
+    assert!(failure.message.contains(differences), "{failure}");
+
+    // The plugin is not found in a wrong directory, or without a Lua path.
+    for method in [in_dir(&node.path("nowhere")), on_lua_path] {
+        node.assert_stage_fails(&package, &method, Code::PATH_NOT_FOUND)
+            .await;
+    }
 }
 
 #[tokio::test]
@@ -734,15 +746,14 @@ async fn releases_placed_before_methods_existed_belong_to_the_store() {
         .join(package.digest().hex())
         .join("kong/plugins/hello");
     for file in &package.files {
-        let path = slot.join(&file.entry.path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, &file.bytes).unwrap();
+        write_file(&slot.join(&file.entry.path), &file.bytes);
     }
     let placement = release(&package, &Method::Store).placement();
     assert!(node.packages.stored()[&package.plugin].contains(&placement));
     assert!(node.packages.verify(&package.plugin, &placement));
 }
 
+/// Adds the module `resty.foo`, which lies outside the plugin's own directory.
 fn with_extra(package: Package, content: &str) -> Package {
     let version = package.version.clone();
     let extras = vec![("resty/foo.lua".to_owned(), content.as_bytes().to_vec())];
@@ -758,34 +769,24 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
     let by_hand = node.path("by-hand");
     let package = with_extra(package("hello", "1.0.0"), "return 1");
     for (path, bytes) in package.placed() {
-        let path = by_hand.join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, bytes).unwrap();
+        write_file(&by_hand.join(path), bytes);
     }
+    let path_method = Method::Path {
+        dir: Some(by_hand.to_str().unwrap().into()),
+    };
     let methods = [
         Method::Store,
-        Method::Luarocks {
-            tree: None,
-            make: false,
-        },
-        Method::Luarocks {
-            tree: None,
-            make: true,
-        },
-        tree(&root, false),
-        tree(&root, true),
-        Method::Path {
-            dir: Some(by_hand.to_str().unwrap().into()),
-        },
+        PRIVATE_TREE,
+        PRIVATE_TREE_FROM_SOURCE,
+        shared_tree(&root),
+        shared_tree_from_source(&root),
+        path_method.clone(),
     ];
+
     for (number, method) in methods.iter().enumerate() {
         node.stage(&package, method).await.unwrap();
         node.deploy(&[(&package, method)]).await.unwrap();
-        assert!(
-            node.packages
-                .verify(&package.plugin, &release(&package, method).placement()),
-            "{method}"
-        );
+        assert!(node.is_intact(&package, method), "{method}");
         let list = [(&package, method)];
         for (number, links) in [(10 + number, Links::Kept), (20 + number, Links::Placed)] {
             let link_dir = node
@@ -800,27 +801,24 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
             );
         }
         node.remove(&package, method).await.unwrap();
-        assert_eq!(node.stored(&package), 0);
+        assert_eq!(node.count_placements(&package), 0);
         assert!(!root.join("share/lua/5.1/resty").exists(), "{method}");
     }
     assert_eq!(
         fs::read_to_string(by_hand.join("resty/foo.lua")).unwrap(),
         "return 1"
     );
+
     // Files placed by hand are compared as a whole.
     fs::write(by_hand.join("resty/foo.lua"), "return 2").unwrap();
-    assert_eq!(
-        node.stage(&package, &methods[5]).await.unwrap_err(),
-        "PATH_DIFFERS"
-    );
+    node.assert_stage_fails(&package, &path_method, Code::PATH_DIFFERS)
+        .await;
+
     // In a tree, a foreign module is not overwritten.
     let other = root.join("share/lua/5.1/resty/foo.lua");
-    fs::create_dir_all(other.parent().unwrap()).unwrap();
-    fs::write(&other, "return 3").unwrap();
-    assert_eq!(
-        node.stage(&package, &methods[3]).await.unwrap_err(),
-        "MODULE_OWNED_BY"
-    );
+    write_file(&other, "return 3");
+    node.assert_stage_fails(&package, &shared_tree(&root), Code::MODULE_OWNED_BY)
+        .await;
     assert_eq!(fs::read_to_string(other).unwrap(), "return 3");
 }
 
@@ -834,6 +832,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     for package in [&one, &two, &three] {
         node.stage(package, &store).await.unwrap();
     }
+
     let link_dir = node
         .packages
         .link(1, &wanted(&[(&one, &store), (&two, &store)]), Links::Placed)
@@ -844,7 +843,8 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
         node.packages
             .links_exactly(&link_dir, &wanted(&[(&one, &store), (&two, &store)]))
     );
-    let refused = node
+
+    let failure = node
         .packages
         .link(
             2,
@@ -852,7 +852,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
             Links::Placed,
         )
         .unwrap_err();
-    assert_eq!(refused.code, Code::MODULE_CONFLICT);
+    assert_eq!(failure.code, Code::MODULE_CONFLICT);
     assert!(!node.path("lua/gen/2").exists());
 }
 
@@ -860,12 +860,14 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
 async fn a_link_dir_can_hide_a_plugin() {
     let node = Node::new();
     let root = node.path("tree");
-    let method = tree(&root, false);
+    let method = shared_tree(&root);
     let package = with_extra(package("hello", "1.0.0"), "return 1");
     node.stage(&package, &method).await.unwrap();
     node.deploy(&[(&package, &method)]).await.unwrap();
     let placement = release(&package, &method).placement();
     assert!(node.packages.is_reachable(&package.plugin, &placement));
+
+    // Each module of the release gets a stub that fails like a missing module.
     let hidden = node
         .packages
         .link_without(1, &WantedPlugins::default(), &package.plugin, &placement)

@@ -1,5 +1,10 @@
-//! Tests the reconciler with random histories. Whatever happened to a node, no action is ever dangerous. Once nothing
-//! is in the way any more, the node matches its spec.
+//! Tests the agent's `reconcile` function against a model of a node, without Kong or files.
+//!
+//! A random history mixes changes of the spec, events from outside, and actions that succeed or fail.
+//! Two properties must hold:
+//!
+//! - Safety: no action is ever dangerous, whatever has happened to the node.
+//! - Convergence: once nothing is in the way any more, the node matches its spec.
 //!
 //! Each seed gives one history. A failure prints its seed, and `KCTL_SEED=N` runs only that one.
 
@@ -23,9 +28,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const SEEDS: u64 = 2_000;
-const INTERVAL_MS: u64 = 700;
-const OURS: [&str; 3] = ["alpha", "beta", "gamma"];
-/// Listed by hand; the spec names it too.
+/// A node that has not settled after so many actions never will.
+const MAX_SETTLING_ACTIONS: usize = 100;
+const RELOAD_INTERVAL_MS: u64 = 700;
+const MANAGED: [&str; 3] = ["alpha", "beta", "gamma"];
+/// A plugin that a user has listed by hand. The spec may name it too, but kctl must not change it.
 const FOREIGN: &str = "foreign";
 
 fn plugin(name: &str) -> PluginName {
@@ -52,16 +59,23 @@ fn methods() -> [Method; 4] {
     ]
 }
 
-fn trouble() -> Failure {
+#[derive(Clone, Copy, PartialEq)]
+enum Outcome {
+    Success,
+    Failure,
+}
+
+fn injected_failure() -> Failure {
     Failure::new(Code::parse("MADE_UP"), "for the test")
 }
 
+/// The model: the inputs of `reconcile`, which the actions change as they would change a real node.
 struct Node {
     rng: StdRng,
     now: Timestamp,
     grants: u64,
     spec: NodeSpec,
-    seen: NodeObservation,
+    observed: NodeObservation,
     attempts: Attempts,
     reloads: usize,
 }
@@ -70,18 +84,18 @@ impl Node {
     fn new(seed: u64) -> Self {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         let policy = AgentPolicy {
-            reload_interval_ms: INTERVAL_MS,
+            reload_interval_ms: RELOAD_INTERVAL_MS,
             drains: seed % 2 == 1,
             ..AgentPolicy::default()
         };
-        let mut seen = NodeObservation {
+        let mut observed = NodeObservation {
             policy,
             ..NodeObservation::default()
         };
-        seen.kong.facts.state = KongState::Running;
-        seen.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
-        seen.kong.prepared_plugins = seen.kong.conf_plugins.clone();
-        seen.kong.loaded = Some(BTreeMap::from([(FOREIGN.to_owned(), None)]));
+        observed.kong.facts.state = KongState::Running;
+        observed.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
+        observed.kong.prepared_plugins = observed.kong.conf_plugins.clone();
+        observed.kong.loaded = Some(BTreeMap::from([(FOREIGN.to_owned(), None)]));
         let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
         let rng = StdRng::seed_from_u64(seed);
         Self {
@@ -89,13 +103,13 @@ impl Node {
             now: Timestamp(0),
             grants: 0,
             spec,
-            seen,
+            observed,
             attempts: Attempts::default(),
             reloads: 0,
         }
     }
 
-    fn grant(&mut self) -> Grant {
+    fn new_grant(&mut self) -> Grant {
         self.grants += 1;
         Grant {
             index: self.grants,
@@ -108,15 +122,17 @@ impl Node {
         let name = if self.rng.random_bool(0.1) {
             FOREIGN
         } else {
-            OURS[self.rng.random_range(0..OURS.len())]
+            MANAGED[self.rng.random_range(0..MANAGED.len())]
         };
         let method = methods()[self.rng.random_range(0..4)].clone();
         let wanted = release(name, self.rng.random_range(1..=2)).by(method);
         let mut spec = PluginSpec {
-            grant: self.grant(),
+            grant: self.new_grant(),
             ..PluginSpec::default()
         };
         match self.rng.random_range(0..4) {
+            // The spec asks for a preflight (0), to enable the release (1), only for its files (2), or
+            // for a removal.
             0 => {
                 spec.preflight = Some(wanted.clone());
                 spec.boot = self.rng.random_bool(0.5);
@@ -131,53 +147,21 @@ impl Node {
         spec.staged.insert(wanted);
         // An upgrade keeps the former release.
         spec.staged
-            .extend(self.seen.proven.listed.get(&plugin(name)).cloned());
+            .extend(self.observed.proven.listed.get(&plugin(name)).cloned());
         self.spec.plugins.insert(plugin(name), spec);
     }
 
     /// An event from outside, such as a crash or an edit by hand.
-    fn accident(&mut self) {
+    fn inject_event(&mut self) {
         match self.rng.random_range(0..9) {
-            8 => {
-                // Entities come and go.
-                let used = OURS
-                    .iter()
-                    .filter(|_| self.rng.random_bool(0.5))
-                    .map(|n| (*n).to_owned());
-                self.seen.kong.enabled_in_cluster = Some(used.collect());
-            }
-            0 => self.seen.kong.facts.state = KongState::Down,
-            1 => self.seen.kong.facts.state = KongState::Running,
-            2 => self.seen.kong.facts.old_workers = 1,
-            3 => self.seen.kong.facts.old_workers = 0,
-            4 => self.seen.proof_holds = false,
-            5 => {
-                // A user edits kong.conf.
-                let ours = |name: &String| OURS.contains(&name.as_str());
-                self.seen
-                    .kong
-                    .conf_plugins
-                    .iter_mut()
-                    .for_each(|names| names.retain(|n| !ours(n)));
-            }
-            6 => {
-                // A user edits files.
-                let all = self
-                    .seen
-                    .stored
-                    .iter()
-                    .flat_map(|(p, s)| s.iter().map(move |d| (p, d)));
-                let mut ours = all.filter(|(_, d)| !matches!(d.method, Method::Path { .. }));
-                if let Some((plugin, placement)) = ours.next_back() {
-                    let plugin = plugin.clone();
-                    let placement = placement.clone();
-                    self.seen
-                        .damaged
-                        .entry(plugin)
-                        .or_default()
-                        .insert(placement);
-                }
-            }
+            0 => self.observed.kong.facts.state = KongState::Down,
+            1 => self.observed.kong.facts.state = KongState::Running,
+            2 => self.observed.kong.facts.old_workers = 1,
+            3 => self.observed.kong.facts.old_workers = 0,
+            4 => self.observed.proof_holds = false,
+            5 => self.drop_plugins_from_conf(),
+            6 => self.damage_files(),
+            8 => self.change_plugins_in_use(),
             _ if self.rng.random_bool(0.3) => {
                 self.spec.hold = match self.spec.hold {
                     Some(_) => None,
@@ -190,41 +174,79 @@ impl Node {
         }
         // A failed hook is soon retried.
         if self.rng.random_bool(0.5) {
-            self.seen.hook_failure = None;
+            self.observed.hook_failure = None;
         }
     }
 
-    fn next(&self) -> Option<Action> {
-        let actions = reconcile(&self.spec, &self.seen, &self.attempts, self.now);
+    /// A user removes kctl's plugins from kong.conf.
+    fn drop_plugins_from_conf(&mut self) {
+        if let Some(names) = &mut self.observed.kong.conf_plugins {
+            names.retain(|name| !MANAGED.contains(&name.as_str()));
+        }
+    }
+
+    /// A user edits the files of a release that kctl has installed.
+    fn damage_files(&mut self) {
+        let victim = self
+            .observed
+            .stored
+            .iter()
+            .flat_map(|(plugin, placements)| {
+                placements.iter().map(move |placement| (plugin, placement))
+            })
+            .rfind(|(_, placement)| !matches!(placement.method, Method::Path { .. }));
+        if let Some((plugin, placement)) = victim {
+            let damaged = self.observed.damaged.entry(plugin.clone()).or_default();
+            damaged.insert(placement.clone());
+        }
+    }
+
+    /// Users create and delete plugin entities.
+    fn change_plugins_in_use(&mut self) {
+        let mut used = BTreeSet::new();
+        for name in MANAGED {
+            if self.rng.random_bool(0.5) {
+                used.insert(name.to_owned());
+            }
+        }
+        self.observed.kong.enabled_in_cluster = Some(used);
+    }
+
+    /// Checks that all actions that are due are safe, and returns the first.
+    fn next_action(&self) -> Option<Action> {
+        let actions = reconcile(&self.spec, &self.observed, &self.attempts, self.now);
         assert_eq!(
             actions,
-            reconcile(&self.spec, &self.seen, &self.attempts, self.now),
+            reconcile(&self.spec, &self.observed, &self.attempts, self.now),
             "not deterministic"
         );
-        actions.iter().for_each(|action| self.judge(action));
+        actions
+            .iter()
+            .for_each(|action| self.assert_is_safe(action));
         actions.into_iter().next()
     }
 
-    fn mended(&mut self, plugin: &PluginName, placement: &Placement) -> bool {
-        let Some(damaged) = self.seen.damaged.get_mut(plugin) else {
+    /// Returns whether the placement was damaged.
+    fn clear_damage(&mut self, plugin: &PluginName, placement: &Placement) -> bool {
+        let Some(damaged) = self.observed.damaged.get_mut(plugin) else {
             return false;
         };
-        let mended = damaged.remove(placement);
-        self.seen.damaged.retain(|_, all| !all.is_empty());
-        mended
+        let was_damaged = damaged.remove(placement);
+        self.observed.damaged.retain(|_, all| !all.is_empty());
+        was_damaged
     }
 
     /// The plugins that entities use, as far as they are known.
     fn in_use(&self) -> BTreeSet<String> {
-        self.seen
+        self.observed
             .kong
             .enabled_in_cluster
             .clone()
             .unwrap_or_default()
     }
 
-    fn written(&self, name: &PluginName) -> bool {
-        self.seen
+    fn is_in_conf(&self, name: &PluginName) -> bool {
+        self.observed
             .kong
             .conf_plugins
             .iter()
@@ -232,367 +254,407 @@ impl Node {
             .any(|n| n == name.as_str())
     }
 
-    fn names(&self, name: &PluginName) -> bool {
-        let listed = |list: &Option<Vec<String>>| list.iter().flatten().any(|n| n == name.as_str());
-        listed(&self.seen.kong.conf_plugins) || listed(&self.seen.kong.prepared_plugins)
+    /// Whether kong.conf or the prepared configuration lists the plugin.
+    fn is_listed(&self, plugin: &PluginName) -> bool {
+        let mut prepared = self.observed.kong.prepared_plugins.iter().flatten();
+        self.is_in_conf(plugin) || prepared.any(|name| name == plugin.as_str())
     }
 
-    /// What must hold of every action in every state.
-    fn judge(&self, action: &Action) {
-        let running = self.seen.kong.facts.state == KongState::Running;
+    fn is_running(&self) -> bool {
+        self.observed.kong.facts.state == KongState::Running
+    }
+
+    fn has_files(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        self.observed
+            .stored
+            .get(plugin)
+            .is_some_and(|stored| stored.contains(placement))
+    }
+
+    /// Checks what must hold of every action in every state.
+    fn assert_is_safe(&self, action: &Action) {
         match action {
-            Action::Delete { plugin, placement } => {
-                let spec = &self.spec.plugins[plugin];
-                let loaded = self
-                    .seen
-                    .kong
-                    .loaded
-                    .iter()
-                    .flatten()
-                    .any(|(name, _)| name == plugin.as_str());
-                let proven = self
-                    .seen
-                    .proven
-                    .listed
-                    .get(plugin)
-                    .map(ReleaseRef::placement);
-                let there = self
-                    .seen
-                    .stored
-                    .get(plugin)
-                    .is_some_and(|s| s.contains(placement));
-                assert!(there, "deletes a placement that does not exist");
-                assert!(
-                    !spec.staged.iter().any(|r| r.placement() == *placement),
-                    "deletes a staged release"
-                );
-                assert_ne!(
-                    proven.as_ref(),
-                    Some(placement),
-                    "deletes what is proven to run"
-                );
-                assert_eq!(
-                    self.seen.kong.facts.old_workers, 0,
-                    "deletes under old workers"
-                );
-                if spec.enabled.is_none() && plugin.as_str() != FOREIGN {
-                    assert!(!self.names(plugin), "deletes what the directive names");
-                    assert!(!running || !loaded, "deletes what is loaded");
-                }
-            }
-            Action::Enact { wanted, plugins } => {
-                let since = self.seen.last_reload.map(|at| self.now.since(at));
-                assert!(
-                    since.is_none_or(|ms| ms >= INTERVAL_MS),
-                    "a reload {since:?} ms after another"
-                );
-                let apart = plugins
-                    .iter()
-                    .any(|(p, grant)| self.attempts.must_go_alone(p, *grant));
-                let missed = plugins
-                    .keys()
-                    .all(|p| self.in_use().contains(p.as_str()) && !self.written(p));
-                assert!(
-                    plugins.len() == 1 || !apart || missed,
-                    "groups plugins that failed together"
-                );
-                assert!(running, "reloads a Kong that does not run");
-                for (name, release) in &wanted.listed {
-                    let stored = self
-                        .seen
-                        .stored
-                        .get(name)
-                        .is_some_and(|s| s.contains(&release.placement()));
-                    assert!(stored, "lists {name} without its files");
-                }
-                let foreign = plugin(FOREIGN);
-                assert!(!wanted.listed.contains_key(&foreign));
-                assert!(!wanted.unlisted.contains(&foreign));
-            }
+            Action::Delete { plugin, placement } => self.assert_delete_is_safe(plugin, placement),
+            Action::Enact { wanted, plugins } => self.assert_reload_is_safe(plugins, wanted),
             Action::Preflight { wanted, .. } => {
                 for (name, release) in &wanted.listed {
-                    let stored = self
-                        .seen
-                        .stored
-                        .get(name)
-                        .is_some_and(|s| s.contains(&release.placement()));
-                    assert!(stored, "tries {name} without its files");
+                    assert!(
+                        self.has_files(name, &release.placement()),
+                        "tries {name} without its files"
+                    );
                 }
             }
             Action::Arrange { plugin, wanted, .. } => {
-                assert!(!running, "edits for the next start of a Kong that runs");
-                assert_ne!(plugin.as_str(), FOREIGN);
-                let is_stored =
-                    |release: &ReleaseRef| self.seen.stored[plugin].contains(&release.placement());
                 assert!(
-                    wanted.listed.get(plugin).is_none_or(is_stored),
-                    "lists {plugin} without its files"
+                    !self.is_running(),
+                    "edits for the next start of a Kong that runs"
                 );
+                assert_ne!(plugin.as_str(), FOREIGN);
+                if let Some(release) = wanted.listed.get(plugin) {
+                    assert!(
+                        self.has_files(plugin, &release.placement()),
+                        "lists {plugin} without its files"
+                    );
+                }
             }
             Action::Confirm => {
-                assert!(running && self.seen.proof_holds, "confirms without a proof")
+                assert!(self.is_running(), "confirms while Kong does not run");
+                assert!(self.observed.proof_holds, "confirms without a proof");
             }
-            Action::RollBack => assert!(self.seen.rollback_due),
-            Action::Drain { .. } => assert_ne!(self.seen.traffic, DrainState::Out, "drains twice"),
+            Action::RollBack => assert!(self.observed.rollback_due),
+            Action::Drain { .. } => {
+                assert_ne!(self.observed.traffic, DrainState::Out, "drains twice")
+            }
             Action::Undrain => {
                 assert_ne!(
-                    self.seen.traffic,
+                    self.observed.traffic,
                     DrainState::In,
                     "undrains a node that already takes traffic"
                 );
-                assert!(running, "undrains a Kong that does not run");
+                assert!(self.is_running(), "undrains a Kong that does not run");
             }
             Action::Fetch { .. } | Action::DeleteIdleLinkDirs => {}
         }
-        let hooks = matches!(action, Action::Drain { .. } | Action::Undrain);
-        assert!(
-            !hooks || (self.seen.policy.drains && self.seen.hook_failure.is_none()),
-            "calls a hook that must wait"
-        );
-        let holds = self.spec.hold.is_some();
-        assert!(
-            !holds
-                || matches!(
-                    action,
-                    Action::RollBack | Action::Drain { .. } | Action::Undrain
-                ),
-            "acts on a held node"
-        );
-        let out = self.seen.traffic == DrainState::Out || !self.seen.policy.drains;
-        assert!(
-            out || !matches!(action, Action::Enact { .. }),
-            "reloads a Kong that is in its load balancer"
-        );
-        assert!(
-            !self.seen.rollback_due
-                || *action == Action::RollBack
-                || (!running && !matches!(action, Action::Delete { .. })),
-            "continues before the rollback is done"
-        );
-    }
 
-    fn list(&mut self, wanted: &WantedPlugins, and_load: bool) {
-        let edit = |list: &mut Vec<String>| {
-            list.retain(|n| !wanted.unlisted.iter().any(|p| p.as_str() == n));
-            for name in wanted.listed.keys() {
-                if !list.iter().any(|n| n == name.as_str()) {
-                    list.push(name.to_string());
-                }
-            }
-        };
-        self.seen.kong.conf_plugins.iter_mut().for_each(edit);
-        if and_load {
-            self.seen.kong.prepared_plugins = self.seen.kong.conf_plugins.clone();
-            let names = self.seen.kong.conf_plugins.iter().flatten();
-            self.seen.kong.loaded = Some(names.map(|n| (n.clone(), None)).collect());
+        let is_hook = matches!(action, Action::Drain { .. } | Action::Undrain);
+        let is_rollback = *action == Action::RollBack;
+        if is_hook {
+            assert!(
+                self.observed.policy.drains,
+                "calls a hook that is not configured"
+            );
+            assert_eq!(
+                self.observed.hook_failure, None,
+                "calls a hook that must wait"
+            );
+        }
+        if self.spec.hold.is_some() {
+            assert!(is_hook || is_rollback, "acts on a held node");
+        }
+        // Only a Kong that is down may get a fix before its rollback is done.
+        if self.observed.rollback_due && !is_rollback {
+            assert!(!self.is_running(), "continues before the rollback is done");
+            assert!(
+                !matches!(action, Action::Delete { .. }),
+                "deletes before the rollback is done"
+            );
         }
     }
 
-    /// Executes an action. If `luck` is false, it fails in one of the possible ways.
-    fn execute(&mut self, action: Action, luck: bool) {
+    fn assert_delete_is_safe(&self, plugin: &PluginName, placement: &Placement) {
+        let spec = &self.spec.plugins[plugin];
+        let kong = &self.observed.kong;
+        let proven = self
+            .observed
+            .proven
+            .listed
+            .get(plugin)
+            .map(ReleaseRef::placement);
+        let is_staged = spec
+            .staged
+            .iter()
+            .any(|release| release.placement() == *placement);
+
+        assert!(
+            self.has_files(plugin, placement),
+            "deletes a placement that does not exist"
+        );
+        assert!(!is_staged, "deletes a staged release");
+        assert_ne!(
+            proven.as_ref(),
+            Some(placement),
+            "deletes what is proven to run"
+        );
+        assert_eq!(kong.facts.old_workers, 0, "deletes under old workers");
+
+        if spec.enabled.is_none() && plugin.as_str() != FOREIGN {
+            assert!(!self.is_listed(plugin), "deletes what the directive names");
+            if self.is_running()
+                && let Some(loaded) = &kong.loaded
+            {
+                assert!(
+                    !loaded.contains_key(plugin.as_str()),
+                    "deletes what is loaded"
+                );
+            }
+        }
+    }
+
+    fn assert_reload_is_safe(&self, plugins: &BTreeMap<PluginName, Grant>, wanted: &WantedPlugins) {
+        assert!(self.is_running(), "reloads a Kong that does not run");
+        let since = self.observed.last_reload.map(|at| self.now.since(at));
+        assert!(
+            since.is_none_or(|ms| ms >= RELOAD_INTERVAL_MS),
+            "a reload {since:?} ms after another"
+        );
+        if self.observed.policy.drains {
+            assert_eq!(
+                self.observed.traffic,
+                DrainState::Out,
+                "reloads a Kong that is in its load balancer"
+            );
+        }
+
+        // After a shared failure, plugins share a reload only if Kong rejects a list without them.
+        let has_failed_together = plugins
+            .iter()
+            .any(|(plugin, grant)| self.attempts.must_go_alone(plugin, *grant));
+        if has_failed_together && plugins.len() != 1 {
+            let are_all_required = plugins
+                .keys()
+                .all(|plugin| self.in_use().contains(plugin.as_str()) && !self.is_in_conf(plugin));
+            assert!(are_all_required, "groups plugins that failed together");
+        }
+
+        for (name, release) in &wanted.listed {
+            assert!(
+                self.has_files(name, &release.placement()),
+                "lists {name} without its files"
+            );
+        }
+        let foreign = plugin(FOREIGN);
+        assert!(!wanted.listed.contains_key(&foreign));
+        assert!(!wanted.unlisted.contains(&foreign));
+    }
+
+    fn edit_conf(&mut self, wanted: &WantedPlugins) {
+        let names = self.observed.kong.conf_plugins.as_mut().unwrap();
+        names.retain(|name| !wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
+        for plugin in wanted.listed.keys() {
+            if !names.contains(&plugin.to_string()) {
+                names.push(plugin.to_string());
+            }
+        }
+    }
+
+    fn edit_conf_and_load(&mut self, wanted: &WantedPlugins) {
+        self.edit_conf(wanted);
+        let kong = &mut self.observed.kong;
+        kong.prepared_plugins = kong.conf_plugins.clone();
+        let names = kong.conf_plugins.iter().flatten();
+        kong.loaded = Some(names.map(|name| (name.clone(), None)).collect());
+    }
+
+    fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
+        for (plugin, grant) in plugins {
+            self.attempts
+                .wait(plugin, *grant, injected_failure(), self.now);
+        }
+    }
+
+    /// Applies the effects of an action to the model.
+    fn execute(&mut self, action: Action, outcome: Outcome) {
+        let fails = outcome == Outcome::Failure;
         match action {
-            Action::Fetch { plugin, grant, .. } if !luck => {
-                self.attempts.wait(&plugin, grant, trouble(), self.now)
+            Action::Fetch { plugin, grant, .. } if fails => {
+                self.attempts
+                    .wait(&plugin, grant, injected_failure(), self.now)
             }
             Action::Fetch {
                 plugin,
                 grant,
                 release,
             } => {
-                self.seen
+                self.observed
                     .stored
                     .entry(plugin.clone())
                     .or_default()
                     .insert(release.placement());
-                if self.mended(&plugin, &release.placement()) {
-                    self.seen.tainted.insert(plugin.clone());
+                if self.clear_damage(&plugin, &release.placement()) {
+                    self.observed.tainted.insert(plugin.clone());
                 }
                 self.attempts.succeed(&plugin, grant);
             }
-            Action::Preflight { plugins, .. } if !luck => {
-                self.attempts.reject(&plugins, &trouble());
+            Action::Preflight { plugins, .. } if fails => {
+                self.attempts.reject(&plugins, &injected_failure());
             }
             Action::Preflight {
                 plugins,
                 wanted,
                 how,
             } => self.attempts.pass_all(&plugins, &wanted, how),
-            Action::Enact { plugins, wanted } => {
-                self.seen.managed.extend(plugins.keys().cloned());
-                self.seen.last_reload = Some(self.now);
-                self.reloads += 1;
-                let stays = |name: &String| {
-                    let plugin = plugin(name);
-                    let keeps = self.written(&plugin) && !wanted.unlisted.contains(&plugin);
-                    keeps || wanted.listed.contains_key(&plugin)
-                };
-                let refused = !self.in_use().iter().all(stays);
-                let ways = if refused { 3..4 } else { 0..4 };
-                match self.rng.random_range(ways) {
-                    _ if luck && !refused => {
-                        self.list(&wanted, true);
-                        self.seen.proven = wanted;
-                        self.seen.proof_holds = true;
-                        self.seen.tainted.retain(|p| !plugins.contains_key(p));
-                        plugins
-                            .iter()
-                            .for_each(|(plugin, grant)| self.attempts.succeed(plugin, *grant));
-                    }
-                    // Killed after the edit.
-                    0 => self.list(&wanted, false),
-                    1 => drop(self.attempts.give_up(&plugins, &trouble())),
-                    2 => {
-                        self.list(&wanted, true);
-                        self.seen.proof_holds = false;
-                        self.seen.rollback_due = true;
-                        self.attempts.give_up(&plugins, &trouble());
-                    }
-                    _ => {
-                        let now = self.now;
-                        plugins
-                            .iter()
-                            .for_each(|(p, grant)| self.attempts.wait(p, *grant, trouble(), now));
-                    }
-                }
-            }
-            Action::Arrange { plugin, grant, .. } if !luck => {
-                self.attempts.fail(&plugin, grant, trouble())
+            Action::Enact { plugins, wanted } => self.reload(&plugins, wanted, outcome),
+            Action::Arrange { plugin, grant, .. } if fails => {
+                self.attempts.fail(&plugin, grant, injected_failure())
             }
             Action::Arrange {
                 plugin,
                 grant,
                 wanted,
             } => {
-                self.list(&wanted, false);
-                self.seen
+                self.edit_conf(&wanted);
+                self.observed
                     .next_start
                     .arranged(&plugin, grant, &wanted, &mut self.attempts);
-                self.seen.managed.insert(plugin);
-                (
-                    self.seen.proven,
-                    self.seen.proof_holds,
-                    self.seen.rollback_due,
-                ) = (wanted, false, false);
+                self.observed.managed.insert(plugin);
+                self.observed.proven = wanted;
+                self.observed.proof_holds = false;
+                self.observed.rollback_due = false;
             }
-            Action::Confirm => self.seen.next_start.confirm(),
-            Action::RollBack if !luck => {}
-            Action::RollBack => {
-                let mut before = self.seen.proven.clone();
-                let ours = self
-                    .seen
-                    .managed
-                    .iter()
-                    .filter(|name| !before.listed.contains_key(*name))
-                    .cloned();
-                before.unlisted = ours.collect();
-                self.list(&before, true);
-                self.seen.proof_holds = true;
-                self.seen.rollback_due = false;
-            }
+            Action::Confirm => self.observed.next_start.confirm(),
+            Action::RollBack if fails => {}
+            Action::RollBack => self.roll_back(),
             Action::Delete { plugin, placement } => {
-                self.seen
+                self.observed
                     .stored
                     .get_mut(&plugin)
                     .unwrap()
                     .remove(&placement);
-                self.mended(&plugin, &placement);
+                self.clear_damage(&plugin, &placement);
             }
-            Action::DeleteIdleLinkDirs => self.seen.idle_link_dirs = false,
-            Action::Drain { .. } | Action::Undrain if !luck => {
-                self.seen.traffic = DrainState::Unsure;
-                self.seen.hook_failure = Some(trouble());
+            Action::DeleteIdleLinkDirs => self.observed.idle_link_dirs = false,
+            Action::Drain { .. } | Action::Undrain if fails => {
+                self.observed.traffic = DrainState::Unsure;
+                self.observed.hook_failure = Some(injected_failure());
                 if let Action::Drain { plugins } = action {
-                    let now = self.now;
-                    plugins
-                        .iter()
-                        .for_each(|(p, grant)| self.attempts.wait(p, *grant, trouble(), now));
+                    self.retry_all_later(&plugins);
                 }
             }
-            Action::Drain { .. } => self.seen.traffic = DrainState::Out,
-            Action::Undrain => self.seen.traffic = DrainState::In,
+            Action::Drain { .. } => self.observed.traffic = DrainState::Out,
+            Action::Undrain => self.observed.traffic = DrainState::In,
         }
+    }
+
+    fn reload(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: WantedPlugins,
+        outcome: Outcome,
+    ) {
+        self.observed.managed.extend(plugins.keys().cloned());
+        self.observed.last_reload = Some(self.now);
+        self.reloads += 1;
+
+        // Kong accepts only a list with all plugins in use. Any other list always has to wait.
+        let is_accepted = self.in_use().iter().all(|name| {
+            let plugin = plugin(name);
+            let stays_listed = self.is_in_conf(&plugin) && !wanted.unlisted.contains(&plugin);
+            stays_listed || wanted.listed.contains_key(&plugin)
+        });
+        let kind_of_failure = self.rng.random_range(if is_accepted { 0..4 } else { 3..4 });
+
+        if is_accepted && outcome == Outcome::Success {
+            self.edit_conf_and_load(&wanted);
+            self.observed.proven = wanted;
+            self.observed.proof_holds = true;
+            for (plugin, grant) in plugins {
+                self.observed.tainted.remove(plugin);
+                self.attempts.succeed(plugin, *grant);
+            }
+            return;
+        }
+        match kind_of_failure {
+            // The agent is killed after the edit.
+            0 => self.edit_conf(&wanted),
+            // The change is rejected before Kong gets it.
+            1 => drop(self.attempts.give_up(plugins, &injected_failure())),
+            // Kong reloads, but the proof fails.
+            2 => {
+                self.edit_conf_and_load(&wanted);
+                self.observed.proof_holds = false;
+                self.observed.rollback_due = true;
+                self.attempts.give_up(plugins, &injected_failure());
+            }
+            _ => self.retry_all_later(plugins),
+        }
+    }
+
+    fn roll_back(&mut self) {
+        let mut before = self.observed.proven.clone();
+        before.unlisted = self
+            .observed
+            .managed
+            .iter()
+            .filter(|plugin| !before.listed.contains_key(*plugin))
+            .cloned()
+            .collect();
+        self.edit_conf_and_load(&before);
+        self.observed.proof_holds = true;
+        self.observed.rollback_due = false;
     }
 
     /// Removes all obstacles. Soon there must be nothing left to do, and the node must match its spec.
     fn settle(&mut self) {
-        self.seen.kong.facts.state = KongState::Running;
-        self.seen.kong.facts.old_workers = 0;
-        self.seen.hook_failure = None;
+        self.observed.kong.facts.state = KongState::Running;
+        self.observed.kong.facts.old_workers = 0;
+        self.observed.hook_failure = None;
         self.spec.hold = None;
         // Entities use only plugins that the node should have.
-        let wanted = |name: &String| {
-            self.spec
-                .plugins
-                .get(&plugin(name))
-                .is_some_and(|spec| spec.enabled.is_some())
-        };
-        let used: Option<BTreeSet<String>> = self
-            .seen
-            .kong
-            .enabled_in_cluster
-            .take()
-            .map(|used| used.into_iter().filter(wanted).collect());
-        self.seen.kong.enabled_in_cluster = used;
-        for name in OURS {
-            let grant = self.grant();
+        if let Some(used) = &mut self.observed.kong.enabled_in_cluster {
+            used.retain(|name| {
+                self.spec
+                    .plugins
+                    .get(&plugin(name))
+                    .is_some_and(|spec| spec.enabled.is_some())
+            });
+        }
+        // A new grant lets a failed plugin be tried again.
+        for name in MANAGED {
+            let grant = self.new_grant();
             self.spec.plugins.entry(plugin(name)).or_default().grant = grant;
         }
+
         self.reloads = 0;
-        for _ in 0..100 {
+        for _ in 0..MAX_SETTLING_ACTIONS {
+            // This is longer than any pause before a retry.
             self.now = self.now.plus_ms(10_000);
-            match self.next() {
-                Some(action) => self.execute(action, true),
+            match self.next_action() {
+                Some(action) => self.execute(action, Outcome::Success),
                 None => {
                     assert!(self.reloads <= 1, "{} reloads for one spec", self.reloads);
-                    return self.is_as_specified();
+                    return self.assert_matches_spec();
                 }
             }
         }
-        panic!("never settles: {:?}", self.next());
+        panic!("never settles: {:?}", self.next_action());
     }
 
-    fn is_as_specified(&self) {
+    fn assert_matches_spec(&self) {
         for (name, spec) in self
             .spec
             .plugins
             .iter()
             .filter(|(name, _)| name.as_str() != FOREIGN)
         {
-            let stored = self.seen.stored.get(name).cloned().unwrap_or_default();
+            let stored = self.observed.stored.get(name).cloned().unwrap_or_default();
             let staged: BTreeSet<Placement> =
                 spec.staged.iter().map(ReleaseRef::placement).collect();
             assert_eq!(stored, staged, "files of {name}");
             assert_eq!(
-                self.seen.proven.listed.get(name),
+                self.observed.proven.listed.get(name),
                 spec.enabled.as_ref(),
                 "proof of {name}"
             );
             assert_eq!(
-                self.names(name),
+                self.is_listed(name),
                 spec.enabled.is_some(),
                 "directive of {name}"
             );
         }
         assert_eq!(
-            self.seen.traffic,
+            self.observed.traffic,
             DrainState::In,
             "left out of its load balancer"
         );
         assert!(
-            self.names(&plugin(FOREIGN)),
+            self.is_listed(&plugin(FOREIGN)),
             "what was listed by hand is gone"
         );
     }
 
-    fn live(&mut self) {
+    fn run_history(&mut self) {
         for _ in 0..self.rng.random_range(1..60) {
             match self.rng.random_range(0..10) {
                 0 => self.change_spec(),
-                1 => self.accident(),
+                1 => self.inject_event(),
                 _ => {
-                    if let Some(action) = self.next() {
-                        let luck = self.rng.random_bool(0.7);
-                        self.execute(action, luck);
+                    if let Some(action) = self.next_action() {
+                        let outcome = if self.rng.random_bool(0.7) {
+                            Outcome::Success
+                        } else {
+                            Outcome::Failure
+                        };
+                        self.execute(action, outcome);
                     }
                 }
             }
@@ -603,11 +665,11 @@ impl Node {
 
 #[test]
 fn actions_are_always_safe_and_every_node_matches_its_spec_in_the_end() {
-    let one = std::env::var("KCTL_SEED")
+    let only_seed = std::env::var("KCTL_SEED")
         .ok()
         .map(|seed| seed.parse::<u64>().unwrap());
-    for seed in one.map_or(0..SEEDS, |seed| seed..seed + 1) {
-        let history = std::panic::catch_unwind(|| Node::new(seed).live());
+    for seed in only_seed.map_or(0..SEEDS, |seed| seed..seed + 1) {
+        let history = std::panic::catch_unwind(|| Node::new(seed).run_history());
         if let Err(cause) = history {
             eprintln!(
                 "KCTL_SEED={seed} cargo test -p kctl-node-agent --test reconcile shows this history alone"
@@ -625,7 +687,7 @@ fn missing_plugins_in_use_are_always_listed_together() {
     for name in &names {
         let wanted = release(name.as_str(), 1);
         let staged = BTreeSet::from([wanted.clone()]);
-        let grant = node.grant();
+        let grant = node.new_grant();
         let spec = PluginSpec {
             grant,
             staged,
@@ -634,45 +696,57 @@ fn missing_plugins_in_use_are_always_listed_together() {
         };
         node.spec.plugins.insert(name.clone(), spec);
     }
-    node.seen.kong.enabled_in_cluster = Some(names.iter().map(ToString::to_string).collect());
-    let reload = |node: &mut Node| loop {
-        node.now = node.now.plus_ms(INTERVAL_MS);
-        match node.next() {
-            Some(Action::Enact { plugins, wanted }) => {
-                assert!(plugins.keys().eq(&names), "{plugins:?} without the other");
-                break (plugins, wanted);
-            }
-            Some(action) => node.execute(action, true),
-            None => panic!("nothing is done for what is missing"),
-        }
-    };
-    let (plugins, _) = reload(&mut node);
+    node.observed.kong.enabled_in_cluster = Some(names.iter().map(ToString::to_string).collect());
+
+    let plugins = run_until_reload(&mut node, &names);
     assert!(
-        !node.attempts.give_up(&plugins, &trouble()),
+        !node.attempts.give_up(&plugins, &injected_failure()),
         "each is to be tried by itself"
     );
     // If one of them is waiting for a retry, the other neither waits for it nor goes without it.
     let (alpha, grant) = plugins.iter().next().unwrap();
-    node.attempts
-        .wait(alpha, *grant, trouble(), node.now.plus_ms(10 * INTERVAL_MS));
-    let (again, _) = reload(&mut node);
+    node.attempts.wait(
+        alpha,
+        *grant,
+        injected_failure(),
+        node.now.plus_ms(10 * RELOAD_INTERVAL_MS),
+    );
+    let retried_plugins = run_until_reload(&mut node, &names);
     assert!(
-        node.attempts.give_up(&again, &trouble()),
+        node.attempts.give_up(&retried_plugins, &injected_failure()),
         "they cannot be parted any further"
     );
-    for (name, grant) in &again {
-        assert_eq!(node.attempts.failure(name, *grant), Some(&trouble()));
+    for (name, grant) in &retried_plugins {
+        assert_eq!(
+            node.attempts.failure(name, *grant),
+            Some(&injected_failure())
+        );
     }
-    assert_eq!(node.next(), None);
+    assert_eq!(node.next_action(), None);
 }
 
-/// A node whose spec asks for a preflight of each of [`OURS`], and that has their files.
+/// Executes actions until a reload is due, which must be for exactly `names`. Returns their grants.
+fn run_until_reload(node: &mut Node, names: &[PluginName]) -> BTreeMap<PluginName, Grant> {
+    loop {
+        node.now = node.now.plus_ms(RELOAD_INTERVAL_MS);
+        match node.next_action() {
+            Some(Action::Enact { plugins, .. }) => {
+                assert!(plugins.keys().eq(names), "{plugins:?} without the other");
+                return plugins;
+            }
+            Some(action) => node.execute(action, Outcome::Success),
+            None => panic!("nothing is done for what is missing"),
+        }
+    }
+}
+
+/// A node whose spec asks for a preflight of each of [`MANAGED`], and that has their files.
 fn staged_node() -> Node {
     let mut node = Node::new(0);
-    for name in OURS {
-        let grant = node.grant();
+    for name in MANAGED {
+        let grant = node.new_grant();
         let wanted = release(name, 1);
-        node.seen
+        node.observed
             .stored
             .insert(plugin(name), [wanted.placement()].into());
         let staged = [wanted.clone()].into();
@@ -691,7 +765,7 @@ fn staged_node() -> Node {
 
 /// Passes the next action, which must start a scratch Kong for these plugins.
 fn pass_preflight(node: &mut Node, names: &[&str]) {
-    let action = node.next().unwrap();
+    let action = node.next_action().unwrap();
     let Action::Preflight {
         plugins,
         wanted,
@@ -708,31 +782,35 @@ fn pass_preflight(node: &mut Node, names: &[&str]) {
         "{action:?}"
     );
     assert!(wanted.listed.keys().eq(plugins.keys()), "{action:?}");
-    node.execute(action, true);
+    node.execute(action, Outcome::Success);
 }
 
 fn enable(node: &mut Node, names: &[&str]) {
     for name in names {
-        let grant = node.grant();
+        let grant = node.new_grant();
         let spec = node.spec.plugins.get_mut(&plugin(name)).unwrap();
-        (spec.grant, spec.enabled, spec.boot) = (grant, spec.preflight.take(), false);
+        spec.grant = grant;
+        spec.enabled = spec.preflight.take();
+        spec.boot = false;
     }
 }
 
 #[test]
 fn a_shared_preflight_is_valid_only_for_a_shared_reload() {
-    for (enabled, tried_again) in [(&OURS[..], false), (&OURS[..2], true), (&OURS[..1], true)] {
+    for enabled in [&MANAGED[..], &MANAGED[..2], &MANAGED[..1]] {
         let mut node = staged_node();
-        pass_preflight(&mut node, &OURS);
-        assert_eq!(node.next(), None);
+        pass_preflight(&mut node, &MANAGED);
+        assert_eq!(node.next_action(), None);
 
         enable(&mut node, enabled);
-        if tried_again {
+        // A shorter list than the tested one needs its own preflight.
+        if enabled.len() < MANAGED.len() {
             pass_preflight(&mut node, enabled);
         }
-        assert!(
-            matches!(node.next(), Some(Action::Enact { plugins, .. }) if plugins.len() == enabled.len())
-        );
+        let Some(Action::Enact { plugins, .. }) = node.next_action() else {
+            panic!("no reload")
+        };
+        assert_eq!(plugins.len(), enabled.len());
     }
 }
 
@@ -743,8 +821,9 @@ fn after_a_shared_preflight_fails_the_plugin_that_kong_names_is_tried_alone() {
         Code::PREFLIGHT_FAILED,
         "kong/plugins/beta/handler.lua:1: boom",
     );
+    // The shared preflight fails first, and then that of beta alone.
     for is_final in [false, true] {
-        let Some(Action::Preflight { plugins, .. }) = node.next() else {
+        let Some(Action::Preflight { plugins, .. }) = node.next_action() else {
             panic!("no preflight")
         };
         assert_eq!(node.attempts.reject(&plugins, &failure), is_final);

@@ -17,9 +17,9 @@
 
 pub mod fallback;
 mod files;
-mod learn;
 mod obstacle;
 pub mod plan;
+mod spec_lookup;
 pub(crate) mod unregistered;
 
 use std::collections::BTreeMap;
@@ -44,9 +44,9 @@ use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
 use fallback::Fallback;
 use files::Files;
-pub use learn::enroll;
-use learn::{NoSpecReason, SpecLookup, look_up_spec};
 pub use obstacle::Obstacle;
+pub use spec_lookup::enroll;
+use spec_lookup::{NoSpecReason, SpecLookup, look_up_spec};
 
 /// How long to wait for a spec if no answer is expected; see [`choose_spec_timeout`].
 const SHORT_WAIT: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ mod remove;
 mod slot;
 mod stage;
 mod tree;
-mod workshop;
+mod work_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

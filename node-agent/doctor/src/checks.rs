@@ -6,7 +6,6 @@ pub(super) mod conf;
 mod database;
 mod effect;
 mod files;
-mod listed;
 mod loading;
 mod lua_path;
 mod misplaced;
@@ -15,6 +14,7 @@ mod running_kong;
 mod servers;
 mod surroundings;
 mod values;
+mod wrong_list_key;
 
 use super::{Facts, Finding};
 

@@ -5,9 +5,9 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod location;
-mod lost;
 mod lua_errors;
 mod misplaced;
+mod overridden_paths;
 mod plugins;
 mod servers;
 mod trials;
@@ -120,7 +120,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     progress("the plugins' files");
     facts.servers = servers::gather(&facts, env, tree.as_ref()).await;
     plugins::gather(&mut facts, &location.bin, &worker_user);
-    lost::gather(&mut facts);
+    overridden_paths::gather(&mut facts);
 
     if let Some(env) = env
         && facts.root().is_some()

@@ -14,7 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::disk::{failed, write_all_new, write_new};
-use super::workshop::WorkDir;
+use super::work_dir::WorkDir;
 use crate::config::Config;
 use crate::gateway::installation::cli::DEFAULT_PATH;
 use crate::gateway::installation::locate;

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::disk::{self, failed};
 use super::luarocks::{Luarocks, Rock, has_stale_manifest, installed_rocks, is_cleanly_installed};
 use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
-use super::workshop::WorkDir;
+use super::work_dir::WorkDir;
 use crate::directory_lock::LockFile;
 use crate::durable;
 use crate::guarded::{self, Place};

@@ -187,7 +187,7 @@ fn report_unknown_key(
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
     if intended_key == facts.key() {
-        return super::listed::with_correction(facts, conf, line, finding);
+        return super::wrong_list_key::with_correction(facts, conf, line, finding);
     }
     let repair = Repair::replace_line(line.number, format!("{intended_key} = {}", line.value));
     let finding = finding.fix(facts.then_load(&format!(

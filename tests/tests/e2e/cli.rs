@@ -1,6 +1,8 @@
 //! kctl's interface for scripts: exit codes, error codes, output streams and stable JSON.
 
-mod habits;
+mod conf;
+mod conveniences;
+mod explain;
 
 use std::process::Command;
 

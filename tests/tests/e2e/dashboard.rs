@@ -1,5 +1,7 @@
 //! The events that the dashboard receives while a cluster changes.
 
+mod browser;
+mod fleet;
 mod proxy;
 mod rest;
 

@@ -1,7 +1,9 @@
 //! Commands for nodes and groups: hold, windows, drain, decommission, approve.
 
+mod boot_gate;
+mod doctor;
 mod leaving;
-mod trouble;
+mod lost_or_cloned;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

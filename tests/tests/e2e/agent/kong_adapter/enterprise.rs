@@ -1,0 +1,110 @@
+//! Kong Enterprise, as far as the stand-in plays it: its licence and its token.
+
+use std::fs;
+
+use kctl_node_agent::gateway::kong::{Kong, KongConfig};
+use kctl_node_agent::gateway::{
+    Changes as _, Credentials, Entities as _, Preflight, Runtime as _, WantedPlugins,
+};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use serde_json::json;
+
+use super::NO_CONFIGS;
+use crate::fixtures::node::{Node, SCHEMA, enact, handler};
+
+/// A started node with a database and these settings; `None` if the tests run on a real Kong.
+fn enterprise(more: &str) -> Option<Node> {
+    let mut node = Node::of_version("3.9.1.2")?;
+    node.stop();
+    let newer = node.path("kong-3.10.0.4");
+    fs::rename(&node.bin, &newer).unwrap();
+    node.bin = newer;
+
+    let database = format!(
+        "database = postgres\npg_host = {}\n{more}",
+        node.path("datastore").display()
+    );
+    node.write_conf(&node.read_conf().replace("database = off\n", &database));
+    node.start();
+    Some(node)
+}
+
+#[tokio::test]
+async fn the_token_goes_into_the_header_that_kong_names() {
+    let Some(node) = enterprise("enforce_rbac = on\nrbac_auth_header = X-Operator\n") else {
+        return;
+    };
+    let plugin = PluginName::parse("hello").unwrap();
+    assert_eq!(
+        node.gateway().scan(&plugin).await.unwrap_err().code,
+        Code::ADMIN_API_REFUSED
+    );
+
+    fs::write(node.path("token"), "secret").unwrap();
+    let credentials = Credentials::new(Some(node.path("token")), None, None);
+    assert_eq!(
+        Kong::new(KongConfig {
+            credentials,
+            ..node.config()
+        })
+        .scan(&plugin)
+        .await,
+        Ok(Vec::new())
+    );
+}
+
+#[tokio::test]
+async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_says_so() {
+    let Some(node) = enterprise("") else { return };
+    let kong = node.gateway();
+    let first = node.plugin("hello", "1.0.0", "");
+    kong.preflight(&first, Preflight::Boot, NO_CONFIGS)
+        .await
+        .unwrap();
+    let limits = kong.observe().await.limits;
+    assert!(
+        limits
+            .iter()
+            .any(|limit| limit.code == Code::SCRATCH_UNLICENSED),
+        "{limits:?}"
+    );
+
+    let broken = kong
+        .preflight(
+            &node.plugin("hello", "2.0.0", "end"),
+            Preflight::Boot,
+            NO_CONFIGS,
+        )
+        .await;
+    assert_eq!(broken.unwrap_err().code, Code::PLUGIN_SYNTAX_ERROR);
+
+    enact(&kong, &first, &WantedPlugins::default())
+        .await
+        .unwrap();
+    let (_, route) = node.send("POST", "/routes", json!({"paths": ["/a"]}));
+    let body =
+        json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
+    assert_eq!(node.send("POST", "/plugins", body).0, 201);
+    let plugins = [(PluginName::parse("hello").unwrap(), Default::default())].into();
+    for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
+        let schema = SCHEMA.replace("default =", &format!("len_max = {limit}, default ="));
+        let next = node.link_dir(&[(
+            "hello",
+            "2.0.0",
+            &[
+                ("handler.lua", &handler("2.0.0", "")),
+                ("schema.lua", &schema),
+            ],
+        )]);
+        let verdict = kong.preflight(&next, Preflight::Boot, &plugins).await;
+        assert_eq!(verdict.map_err(|failure| failure.code), expected);
+    }
+    let limits = kong.observe().await.limits;
+    assert!(
+        limits
+            .iter()
+            .all(|limit| !limit.message.contains("did not check")),
+        "{limits:?}"
+    );
+}

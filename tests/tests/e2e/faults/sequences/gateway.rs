@@ -1,0 +1,226 @@
+//! Starts the Kongs of a [`Setup`] with their routes, and runs kctl against them.
+
+use std::fs;
+use std::path::Path;
+
+use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
+use kctl_tests::lone::LoneKong;
+use kctl_tests::packaged::{Master, PackagedNode, can_switch_users};
+use kctl_tests::shapes::{reshape, text};
+use kctl_tests::until;
+use serde_json::{Value, json};
+
+use super::model::Route;
+use super::script::{Connections, Control, Language, Layout, Routes, Setup, Store};
+use super::websockets::{self, UPSTREAM};
+use crate::kong_setups::hybrid::{make_control, make_data, until_known};
+
+/// Kong closes a websocket that is silent for so long.
+const READ_TIMEOUT_MS: u64 = 3_600_000;
+const LOG_LINES: usize = 40;
+
+enum Kongs {
+    Cluster(Cluster),
+    Lone(LoneKong),
+}
+
+pub struct Gateway {
+    pub setup: Setup,
+    /// Empty for [`Layout::OneUser`].
+    packaged: Vec<PackagedNode>,
+    kongs: Kongs,
+    /// The first one has an Admin API.
+    pub nodes: Vec<Value>,
+}
+
+impl Gateway {
+    pub fn start(setup: Setup) -> Self {
+        let count = if setup.control == Control::Local {
+            1
+        } else {
+            2
+        };
+        let cluster = Cluster::start_with(1, count, &["--no-restart"]);
+        let nodes = cluster.nodes();
+        for node in &nodes {
+            configure(node, setup);
+        }
+        if setup.store != Store::DbLess {
+            create(&nodes[0], "/services", service());
+            routes(setup).for_each(|route| create(&nodes[0], "/services/shop/routes", route));
+        }
+        if setup.store == Store::Hybrid {
+            let pair = make_control(&cluster, &nodes[0]);
+            make_data(&nodes[1], &nodes[0], &pair, &[("admin_listen", "")]);
+            until_known(&nodes[0], 1);
+        }
+
+        let kongs = match setup.control {
+            Control::Cluster => Kongs::Cluster(cluster),
+            Control::Local => Kongs::Lone(LoneKong::of(cluster)),
+        };
+        let mut gateway = Self {
+            setup,
+            packaged: Vec::new(),
+            kongs,
+            nodes,
+        };
+        match setup.layout {
+            Layout::Packaged if can_switch_users() => gateway.package(Master::Root),
+            Layout::Rootless if can_switch_users() => gateway.package(Master::KongsUser),
+            _ => {}
+        }
+        gateway.wait_until_ready();
+        if setup.store == Store::DbLess {
+            until("kctl to own the files", || {
+                (gateway.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
+            });
+        }
+        gateway
+    }
+
+    fn package(&mut self, master: Master) {
+        let convert = |node| PackagedNode::convert(self.cluster(), text(node, "id"), master);
+        self.packaged = self.nodes.iter().map(convert).collect();
+        self.nodes = self
+            .packaged
+            .iter()
+            .map(|packaged| packaged.node.clone())
+            .collect();
+        match &mut self.kongs {
+            Kongs::Cluster(_) => self.packaged.iter_mut().for_each(PackagedNode::start_agent),
+            Kongs::Lone(lone) => lone.node = self.nodes[0].clone(),
+        }
+    }
+
+    pub fn cluster(&self) -> &Cluster {
+        match &self.kongs {
+            Kongs::Cluster(cluster) | Kongs::Lone(LoneKong { cluster, .. }) => cluster,
+        }
+    }
+
+    /// The nodes that serve clients.
+    pub fn proxies(&self) -> &[Value] {
+        if self.setup.store == Store::Hybrid {
+            &self.nodes[1..]
+        } else {
+            &self.nodes
+        }
+    }
+
+    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
+        match &self.kongs {
+            Kongs::Cluster(cluster) => cluster.kctl(args),
+            Kongs::Lone(lone) => lone.kctl(args),
+        }
+    }
+
+    pub fn status(&self) -> Value {
+        serde_json::from_str(&self.kctl(&["status", "-o", "json"]).ok()).unwrap()
+    }
+
+    pub fn restart(&self) {
+        self.packaged.iter().for_each(PackagedNode::upgrade_package);
+        self.nodes.iter().for_each(|node| reshape(node, &[]));
+        self.wait_until_ready();
+    }
+
+    fn wait_until_ready(&self) {
+        for node in self.proxies() {
+            let url = format!("{}/{}", text(node, "proxy"), websockets::ROUTE);
+            until("all workers to have the routes", || {
+                (0..10)
+                    .all(|_| matches!(get(&url), Ok((200, _))))
+                    .then_some(())
+            });
+        }
+        until("kctl to see that Kong is ready", || {
+            self.status()["nodes"]
+                .as_array()?
+                .iter()
+                .all(|node| node["ready"] == true)
+                .then_some(())
+        });
+    }
+
+    pub fn print_logs(&self) {
+        let mut logs = match &self.kongs {
+            Kongs::Cluster(cluster) => fs::read_dir(cluster.dir.join("log"))
+                .unwrap()
+                .map(|log| log.unwrap().path())
+                .collect(),
+            Kongs::Lone(lone) => vec![lone.directory().join("state/log")],
+        };
+        logs.extend(
+            self.nodes
+                .iter()
+                .map(|node| Path::new(text(node, "prefix")).join("logs/error.log")),
+        );
+        for log in logs {
+            let content = fs::read_to_string(&log).unwrap_or_default();
+            let lines: Vec<&str> = content.lines().collect();
+            eprintln!(
+                "--- {}\n{}",
+                log.display(),
+                lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+            );
+        }
+    }
+}
+
+fn configure(node: &Value, setup: Setup) {
+    // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4 itself can give a
+    // plugin in Go the wrong configuration.
+    let workers = if setup.connections == Connections::Websockets || setup.language == Language::Go
+    {
+        "1"
+    } else {
+        "2"
+    };
+    let mut lines = vec![
+        ("nginx_main_worker_processes", workers),
+        ("db_update_frequency", "0.5"),
+        ("worker_state_update_frequency", "0.5"),
+    ];
+    let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
+    if setup.store == Store::DbLess {
+        let mut content = format!(
+            "_format_version: '3.0'\nservices:\n- {}\nroutes:\n",
+            service()
+        );
+        for mut route in routes(setup) {
+            route["service"] = "shop".into();
+            content += &format!("- {route}\n");
+        }
+        fs::write(&file, content).unwrap();
+        lines.extend([
+            ("database", "off"),
+            ("declarative_config", file.to_str().unwrap()),
+        ]);
+    }
+    reshape(node, &lines);
+}
+
+fn service() -> Value {
+    json!({"name": "shop", "url": format!("http://{}", *UPSTREAM), "read_timeout": READ_TIMEOUT_MS})
+}
+
+/// The route of the websockets is last, so a Kong that serves it has all of them.
+fn routes(setup: Setup) -> impl Iterator<Item = Value> {
+    let unused = if setup.routes == Routes::Thousand {
+        0..1000
+    } else {
+        0..0
+    };
+    let names = unused.map(|number| format!("unused-{number}"));
+    let names = names
+        .chain(Route::ALL.iter().map(Route::to_string))
+        .chain([websockets::ROUTE.to_owned()]);
+    names.map(|name| json!({"name": name, "paths": [format!("/{name}")]}))
+}
+
+pub fn create(node: &Value, path: &str, body: Value) {
+    let url = format!("{}{path}", text(node, "admin"));
+    let (status, answer) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
+    assert_eq!(status, 201, "{path}: {answer}");
+}

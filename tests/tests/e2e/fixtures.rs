@@ -1,0 +1,5 @@
+//! Fixtures that only this executable needs. The others are in the `kctl_tests` library.
+
+pub mod agent;
+pub mod database;
+pub mod node;

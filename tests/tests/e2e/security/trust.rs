@@ -1,0 +1,114 @@
+//! kctl gives no user more rights than Kong does, on a node as Kong's package leaves it. docs/security.md names these tests.
+
+mod boot_gate;
+mod directories;
+mod kongs_user;
+mod local_user;
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::packaged::{Master, PackagedNode, can_switch_users, give_to_kong, write_with_mode};
+use kctl_tests::plugins;
+use kctl_tests::shapes::{reshape, text};
+
+const PLUGIN: &str = "probe";
+/// Stands for a password.
+const MARKER: &str = "only-for-root";
+
+/// A cluster with one packaged node.
+struct Site {
+    kong: PackagedNode,
+    cluster: Cluster,
+}
+
+impl Site {
+    fn without_agent(master: Master) -> Option<Self> {
+        let cluster = can_switch_users().then(|| Cluster::start_with(1, 1, &["--no-restart"]))?;
+        Some(Self {
+            kong: PackagedNode::convert(&cluster, "kong-1", master),
+            cluster,
+        })
+    }
+
+    fn start(master: Master) -> Option<Self> {
+        let mut site = Self::without_agent(master)?;
+        site.kong.start_agent();
+        Some(site)
+    }
+
+    fn start_kong(&self) {
+        reshape(&self.kong.node, &[]);
+    }
+
+    /// A path in the node's home, which belongs to root.
+    fn at(&self, path: &str) -> PathBuf {
+        self.kong.home.join(path)
+    }
+
+    fn install(&self, version: &str) -> KctlOutput {
+        self.install_with(version, &[])
+    }
+
+    fn install_with(&self, version: &str, flags: &[&str]) -> KctlOutput {
+        let source = plugins::good(self.cluster.temp(), PLUGIN, version);
+        self.cluster.kctl(
+            &[
+                &[
+                    "plugin",
+                    "install",
+                    source.to_str().unwrap(),
+                    "--all-nodes",
+                    "--timeout",
+                    "90s",
+                ],
+                flags,
+            ]
+            .concat(),
+        )
+    }
+
+    #[track_caller]
+    fn assert_runs(&self, version: &str) {
+        assert_eq!(
+            self.cluster.loaded(&self.kong.node, PLUGIN).as_deref(),
+            Some(version)
+        );
+    }
+
+    fn doctor(&self, flags: &[&str]) -> Command {
+        let node = &self.kong.node;
+        self.cluster.command(
+            &[
+                &[
+                    "doctor",
+                    "--local",
+                    "--conf",
+                    text(node, "conf"),
+                    "--kong",
+                    text(node, "kong"),
+                ],
+                flags,
+            ]
+            .concat(),
+        )
+    }
+
+    /// Makes Kong's executable run a line of shell first.
+    fn before_each_command(&self, line: &str) {
+        let script = std::fs::read_to_string(self.kong.path("kong")).unwrap();
+        let edited = self.at("bin/edited");
+        write_with_mode(
+            &edited,
+            &script.replace("\nexec ", &format!("\n{line}\nexec ")),
+            0o755,
+        );
+        give_to_kong(&edited);
+        std::fs::rename(edited, self.kong.path("kong")).unwrap();
+    }
+}
+
+fn run(command: &mut Command) -> KctlOutput {
+    command.output().unwrap().into()
+}

@@ -1,0 +1,258 @@
+//! Runs the commands of `docs/getting-started.md` and of the README's example, and compares what they print with what
+//! the pages show.
+//!
+//! An `sh` block holds commands, and a `text` block after it holds their output. In a `console` block, commands start
+//! with `$ `. In the output, `…` stands for any text within a line, and a line of only `…` for any number of lines.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use tempfile::TempDir;
+
+const PAGE: &str = include_str!("../../../../docs/getting-started.md");
+const README: &str = include_str!("../../../../README.md");
+
+/// The command that starts the cluster. For a real Kong, the test adds options to it.
+const START: &str = "kctl dev --detach";
+/// The one command that the test skips. It links the executable that is already built to the same place.
+const BUILD: &str = "cargo build --locked --bin kctl\n";
+/// The line that the script prints after each step.
+const END_OF_STEP: &str = "--- end of step ---\n";
+/// The time limit for a whole page, in seconds. It ends a loop that waits for a response that never comes.
+const TIME_LIMIT: &str = "300";
+
+/// Commands, and the output that the page shows for them.
+#[derive(Debug, Default)]
+struct Step {
+    commands: String,
+    shown: String,
+}
+
+fn steps(markdown: &str) -> Vec<Step> {
+    let mut steps: Vec<Step> = Vec::new();
+    for block in markdown.split("\n```").skip(1).step_by(2) {
+        let (language, body) = block.split_once('\n').unwrap_or((block, ""));
+        match language {
+            "sh" => steps.push(Step {
+                commands: format!("{body}\n"),
+                ..Step::default()
+            }),
+            "text" => {
+                steps.last_mut().expect("output follows commands").shown += &format!("{body}\n")
+            }
+            "console" => {
+                for line in body.lines() {
+                    match line.strip_prefix("$ ") {
+                        Some(command) => {
+                            steps.push(Step {
+                                commands: format!("{command}\n"),
+                                ..Step::default()
+                            });
+                        }
+                        None => {
+                            steps.last_mut().expect("output follows a command").shown +=
+                                &format!("{line}\n");
+                        }
+                    }
+                }
+            }
+            other => panic!("the test cannot run a block in the language {other:?}"),
+        }
+    }
+    steps
+}
+
+fn line_matches(shown: &str, printed: &str) -> bool {
+    let Some((start, more)) = shown.split_once('…') else {
+        return shown == printed;
+    };
+    printed.strip_prefix(start).is_some_and(|rest| {
+        (0..=rest.len())
+            .filter_map(|at| rest.get(at..))
+            .any(|tail| line_matches(more, tail))
+    })
+}
+
+fn lines_match(shown: &[&str], printed: &[&str]) -> bool {
+    match shown {
+        [] => printed.is_empty(),
+        ["…", more @ ..] => (0..=printed.len()).any(|at| lines_match(more, &printed[at..])),
+        [first, more @ ..] => {
+            printed
+                .first()
+                .is_some_and(|line| line_matches(first, line))
+                && lines_match(more, &printed[1..])
+        }
+    }
+}
+
+/// Compares the output with the page. White space at the end of a line, and empty lines, do not count.
+fn output_matches(shown: &str, printed: &str) -> bool {
+    let [shown, printed] = [shown, printed].map(|text| {
+        text.lines()
+            .map(str::trim_end)
+            .filter(|line| !line.is_empty())
+            .collect::<Vec<_>>()
+    });
+    lines_match(&shown, &printed)
+}
+
+/// A temporary directory that serves as the reader's clone, `HOME` and `TMPDIR`. Dropping it stops its clusters.
+struct Home(TempDir);
+
+impl Home {
+    fn new() -> Self {
+        let temp = tempfile::Builder::new()
+            .prefix("kctl-doc-")
+            .tempdir()
+            .expect("a temporary directory");
+        // The workers of a real Kong run as another user.
+        fs::set_permissions(temp.path(), Permissions::from_mode(0o755)).expect("its mode");
+        let built = temp.path().join("target/debug");
+        fs::create_dir_all(&built).expect("a directory for the executable");
+        symlink(kctl_binary(), built.join("kctl")).expect("a link to the executable");
+        Self(temp)
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// The directories of clusters that `kctl dev down` has not deleted.
+    fn clusters(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(|dir| dir.join("plan.json").exists())
+            .collect()
+    }
+
+    /// Runs a script until its first failing command. Standard error is part of `out`, as in a terminal.
+    fn bash(&self, script: &str) -> KctlOutput {
+        let mut command = Command::new("timeout");
+        command
+            .args([TIME_LIMIT, "bash", "-euo", "pipefail", "-c"])
+            .arg(format!("exec 2>&1\n{script}"));
+        let kept = ["PATH", "KCTL_TEST_KONG", "KCTL_TEST_PG"];
+        command.env_clear().envs(
+            kept.into_iter()
+                .filter_map(|key| Some((key, std::env::var_os(key)?))),
+        );
+        command
+            .env("HOME", self.path())
+            .env("TMPDIR", self.path())
+            .current_dir(self.path());
+        command
+            .stdin(Stdio::null())
+            .output()
+            .expect("timeout and bash are installed")
+            .into()
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        for dir in self.clusters() {
+            let _down = Command::new(kctl_binary())
+                .args(["dev", "down", "--dir"])
+                .arg(dir)
+                .output();
+        }
+    }
+}
+
+/// Runs `setup` and then all steps of `markdown` in one shell, and checks their exit codes and output.
+fn follow(setup: &str, markdown: &str) {
+    let steps = steps(markdown);
+    let mut script = setup.to_owned();
+    for step in &steps {
+        script += &format!(
+            "{}printf %s '{END_OF_STEP}'\n",
+            step.commands.replace(BUILD, "")
+        );
+    }
+    assert_eq!(
+        script.matches(START).count(),
+        1,
+        "the page must start one cluster with `{START}`"
+    );
+    if ["KCTL_TEST_KONG", "KCTL_TEST_PG"]
+        .into_iter()
+        .all(|key| std::env::var_os(key).is_some())
+    {
+        script = script.replace(
+            START,
+            &format!(r#"{START} --kong "$KCTL_TEST_KONG" --pg "$KCTL_TEST_PG""#),
+        );
+    }
+
+    let home = Home::new();
+    let KctlOutput { code, out, err } = home.bash(&script);
+    println!("{out}{err}");
+
+    let outputs: Vec<_> = out.split(END_OF_STEP).collect();
+    for (index, (Step { commands, shown }, printed)) in steps.iter().zip(&outputs).enumerate() {
+        let finished = index + 1 < outputs.len();
+        assert!(
+            finished,
+            "exit code {code} (124 is the time limit) from\n{commands}\nprinted:\n{printed}"
+        );
+        assert!(
+            output_matches(shown, printed),
+            "{commands}\nthe page shows:\n{shown}\nprinted:\n{printed}"
+        );
+    }
+    assert_eq!(code, 0);
+    assert!(
+        home.clusters().is_empty(),
+        "the page leaves its cluster running"
+    );
+}
+
+#[test]
+fn getting_started_works_as_printed() {
+    if Command::new("curl").arg("--version").output().is_err() {
+        assert!(
+            std::env::var("KCTL_TESTS_STRICT").as_deref() != Ok("1"),
+            "curl is not installed"
+        );
+        eprintln!("skipped: curl is not installed");
+        return;
+    }
+    follow("", PAGE);
+}
+
+#[test]
+fn readme_example_works_as_printed() {
+    let section = README
+        .split("\n## ")
+        .find(|section| section.starts_with("What it looks like"));
+    // The README installs kctl before its example.
+    follow(
+        "PATH=$PWD/target/debug:$PATH\n",
+        section.expect("the README has an example"),
+    );
+}
+
+#[test]
+fn only_an_ellipsis_matches_other_output() {
+    assert!(output_matches(
+        "✔ on 3/3 nodes (…s)\n",
+        "✔ on 3/3 nodes (2.8s)\r\n"
+    ));
+    assert!(output_matches(
+        "first\n…\nlast\n",
+        "first\nsecond\nthird\nlast\n"
+    ));
+    assert!(output_matches("first\n…\nlast\n", "first\nlast\n"));
+    assert!(!output_matches(
+        "✔ on 3/3 nodes (…s)\n",
+        "✔ on 2/3 nodes (2.8s)\n"
+    ));
+    assert!(!output_matches("first…\n", "first\nsecond\n"));
+    assert!(!output_matches("first\nlast\n", "first\n"));
+    assert!(!output_matches("", "a warning\n"));
+}

@@ -1,0 +1,5 @@
+//! Compatibility with other releases of kctl (docs/upgrading.md).
+
+mod levels;
+mod released;
+mod upgrade;

@@ -11,8 +11,10 @@ use kctl_tests::plugins;
 use kctl_tests::process::until_ended;
 use serde_json::Value;
 
+use crate::fixtures::exit_code;
+
 /// Runs kctl without a context and without a reachable server.
-fn alone(args: &[&str]) -> KctlOutput {
+fn kctl_offline(args: &[&str]) -> KctlOutput {
     let mut command = Command::new(kctl_binary());
     for key in [
         "KCTL_SERVER",
@@ -23,6 +25,7 @@ fn alone(args: &[&str]) -> KctlOutput {
     ] {
         command.env_remove(key);
     }
+
     command
         .args(args)
         .env("HOME", "/nonexistent")
@@ -31,27 +34,20 @@ fn alone(args: &[&str]) -> KctlOutput {
         .into()
 }
 
-fn refused(ran: &KctlOutput, exit: i32, code: &str) {
-    assert_eq!(ran.code, exit, "{code}: {ran:?}");
-    assert!(ran.err.contains(code), "{code}: {ran:?}");
+/// Checks the exit code, that stderr contains `code`, and that stdout is empty.
+fn assert_error(output: &KctlOutput, exit_status: i32, code: &str) {
+    assert_eq!(output.code, exit_status, "{code}: {output:?}");
+    assert!(output.err.contains(code), "{code}: {output:?}");
     assert_eq!(
-        ran.out, "",
-        "an error must print nothing to stdout: {ran:?}"
+        output.out, "",
+        "an error must print nothing to stdout: {output:?}"
     );
 }
 
-fn keys(value: &Value) -> Vec<&str> {
-    value
-        .as_object()
-        .unwrap()
-        .keys()
-        .map(String::as_str)
-        .collect()
-}
-
-fn has(value: &Value, wanted: &[&str]) {
-    for key in wanted {
-        assert!(keys(value).contains(key), "{key} is not in {value:#}");
+#[track_caller]
+fn assert_has_keys(object: &Value, keys: &[&str]) {
+    for key in keys {
+        assert!(object.get(key).is_some(), "{key} is not in {object:#}");
     }
 }
 
@@ -60,34 +56,54 @@ fn a_change_needs_a_target_and_consent() {
     let temp = tempfile::tempdir().unwrap();
     let path = plugins::good(temp.path(), "probe", "1.0.0");
     let path = path.to_str().unwrap();
-    refused(&alone(&["plugin", "install", path]), 64, "--all-nodes");
-    refused(&alone(&["plugin", "remove", "probe"]), 64, "--all-nodes");
-    refused(
-        &alone(&["plugin", "remove", "probe", "--all-nodes"]),
-        64,
+    assert_error(
+        &kctl_offline(&["plugin", "install", path]),
+        exit_code::USAGE,
+        "--all-nodes",
+    );
+    assert_error(
+        &kctl_offline(&["plugin", "remove", "probe"]),
+        exit_code::USAGE,
+        "--all-nodes",
+    );
+    assert_error(
+        &kctl_offline(&["plugin", "remove", "probe", "--all-nodes"]),
+        exit_code::USAGE,
         "--yes",
     );
-    refused(&alone(&["plugin", "install"]), 64, "REF");
-    refused(&alone(&["no-such-verb"]), 64, "no-such-verb");
+    assert_error(
+        &kctl_offline(&["plugin", "install"]),
+        exit_code::USAGE,
+        "REF",
+    );
+    assert_error(
+        &kctl_offline(&["no-such-verb"]),
+        exit_code::USAGE,
+        "no-such-verb",
+    );
 }
 
 #[test]
 fn an_unreachable_control_plane_exits_with_7() {
-    let dead = ["--server", "http://127.0.0.1:1"];
+    let dead_server = ["--server", "http://127.0.0.1:1"];
     for verb in [
         &["status"][..],
         &["plugin", "list"],
         &["cluster", "status"],
         &["node", "list"],
     ] {
-        refused(&alone(&[verb, &dead].concat()), 7, "UNREACHABLE");
+        assert_error(
+            &kctl_offline(&[verb, &dead_server].concat()),
+            exit_code::UNAVAILABLE,
+            "UNREACHABLE",
+        );
     }
 }
 
 #[test]
 fn addresses_off_loopback_need_insecure_mode() {
-    let ran = alone(&["status", "--server", "http://192.0.2.1:7101"]);
-    refused(&ran, 1, "--insecure");
+    let output = kctl_offline(&["status", "--server", "http://192.0.2.1:7101"]);
+    assert_error(&output, exit_code::ERROR, "--insecure");
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
     let config = temp.path().join("member.toml");
@@ -98,8 +114,8 @@ fn addresses_off_loopback_need_insecure_mode() {
         format!("id = 1\ndata_dir = {data:?}\n{listen}\n{member}\n"),
     )
     .unwrap();
-    let ran = alone(&["control-plane", "--config", config.to_str().unwrap()]);
-    refused(&ran, 1, "insecure");
+    let output = kctl_offline(&["control-plane", "--config", config.to_str().unwrap()]);
+    assert_error(&output, exit_code::ERROR, "insecure");
     assert!(
         !data.exists(),
         "a member that does not start must create nothing"
@@ -107,12 +123,12 @@ fn addresses_off_loopback_need_insecure_mode() {
 }
 
 /// A tar.gz of the given entries.
-fn archive(entries: &[(&str, &[u8])]) -> Vec<u8> {
+fn build_archive(entries: &[(&str, &[u8])]) -> Vec<u8> {
     let gz = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
     let mut tar = tar::Builder::new(gz);
     for (path, bytes) in entries {
         let mut header = tar::Header::new_gnu();
-        // Write the name directly, because the library's setter rejects such paths.
+        // Write the name directly, because the library's setter rejects `..` and absolute paths.
         header.as_gnu_mut().unwrap().name[..path.len()].copy_from_slice(path.as_bytes());
         header.set_size(bytes.len() as u64);
         header.set_mode(0o644);
@@ -130,7 +146,7 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
         std::fs::write(&path, bytes).unwrap();
         path
     };
-    let good: [(&str, &[u8]); 2] = [
+    let valid_files: [(&str, &[u8]); 2] = [
         (
             "kong/plugins/probe/handler.lua",
             b"return { PRIORITY = 1, VERSION = \"1.0.0\" }",
@@ -140,44 +156,44 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             b"return { name = \"probe\", fields = {} }",
         ),
     ];
-    let whole = archive(&good);
-    let cut = &whole[..whole.len() / 2];
+    let valid_archive = build_archive(&valid_files);
+    let truncated_archive = &valid_archive[..valid_archive.len() / 2];
     let zeros = vec![0_u8; 96 << 20];
     let cases = [
         (
             write("text.tar.gz", b"not an archive at all"),
             "NOT_AN_ARCHIVE",
         ),
-        (write("cut.tar.gz", cut), "ARCHIVE_"),
+        (write("cut.tar.gz", truncated_archive), "ARCHIVE_"),
         (
             write(
                 "escape.tar.gz",
-                &archive(&[&good[..], &[("../../x.lua", b"x")]].concat()),
+                &build_archive(&[&valid_files[..], &[("../../x.lua", b"x")]].concat()),
             ),
             "PATH_ESCAPE",
         ),
         (
             write(
                 "absolute.tar.gz",
-                &archive(&[&good[..], &[("/etc/x.lua", b"x")]].concat()),
+                &build_archive(&[&valid_files[..], &[("/etc/x.lua", b"x")]].concat()),
             ),
             "PATH_",
         ),
         (
             write(
                 "bomb.tar.gz",
-                &archive(&[&good[..], &[("kong/plugins/probe/z", &zeros)]].concat()),
+                &build_archive(&[&valid_files[..], &[("kong/plugins/probe/z", &zeros)]].concat()),
             ),
             "ARCHIVE_TOO_LARGE",
         ),
         (
-            write("nothing.tar.gz", &archive(&[("README.md", b"x")])),
+            write("nothing.tar.gz", &build_archive(&[("README.md", b"x")])),
             "NO_PLUGIN",
         ),
         (
             write(
                 "native.tar.gz",
-                &archive(&[&good[..], &[("kong/plugins/probe/x.so", b"x")]].concat()),
+                &build_archive(&[&valid_files[..], &[("kong/plugins/probe/x.so", b"x")]].concat()),
             ),
             "NATIVE_NOT_ALLOWED",
         ),
@@ -193,7 +209,7 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
     ];
     for (path, code) in cases {
         // No server listens at this address: exit code 7 would mean that kctl tried to connect.
-        let ran = alone(&[
+        let output = kctl_offline(&[
             "plugin",
             "install",
             path.to_str().unwrap(),
@@ -201,9 +217,11 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             "--server",
             "http://127.0.0.1:1",
         ]);
-        refused(&ran, 1, code);
+        assert_error(&output, exit_code::ERROR, code);
     }
-    let path = write("good.tar.gz", &whole);
+
+    // A valid archive under an invalid name. The last name begins with a Cyrillic letter.
+    let path = write("good.tar.gz", &valid_archive);
     for name in [
         "../etc",
         "a b",
@@ -214,46 +232,58 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
         "\u{440}robe",
     ] {
         let name = format!("--name={name}");
-        let ran = alone(&[
+        let output = kctl_offline(&[
             "plugin",
             "install",
             path.to_str().unwrap(),
             &name,
             "--all-nodes",
         ]);
-        assert!([1, 64].contains(&ran.code), "{name}: {ran:?}");
-        assert!(ran.err.contains("NAME_"), "{name}: {ran:?}");
+        assert!(
+            [exit_code::ERROR, exit_code::USAGE].contains(&output.code),
+            "{name}: {output:?}"
+        );
+        assert!(output.err.contains("NAME_"), "{name}: {output:?}");
     }
 }
 
 #[test]
 fn completions_and_versions_need_no_control_plane() {
     for shell in ["bash", "zsh", "fish"] {
-        let ran = alone(&["completion", shell]);
-        assert_eq!(ran.code, 0);
-        assert!(ran.out.contains("kctl"), "{ran:?}");
-        assert!(ran.out.contains("KCTL_COMPLETE="), "{ran:?}");
-        assert!(ran.out.contains(shell), "{ran:?}");
+        let output = kctl_offline(&["completion", shell]);
+        assert_eq!(output.code, 0);
+        assert!(output.out.contains("kctl"), "{output:?}");
+        assert!(output.out.contains("KCTL_COMPLETE="), "{output:?}");
+        assert!(output.out.contains(shell), "{output:?}");
     }
-    assert_eq!(alone(&["--version"]).code, 0);
+    kctl_offline(&["--version"]).ok();
 }
 
 #[test]
 fn json_output_and_exit_codes_are_stable() {
     let cluster = Cluster::start(1, 1);
+    assert_dry_run_starts_nothing(&cluster);
+    let operation_id = install_twice_with_one_request_id(&cluster);
+    assert_json_has_stable_keys(&cluster, &operation_id);
+    assert_lists_print_in_every_format(&cluster);
+    assert_failures_have_their_exit_codes(&cluster);
+}
+
+fn assert_dry_run_starts_nothing(cluster: &Cluster) {
     let path = plugins::good(cluster.temp(), "probe", "1.0.0");
     let path = path.to_str().unwrap();
 
-    let planned = cluster.kctl(&[
-        "plugin",
-        "install",
-        path,
-        "--all-nodes",
-        "--dry-run",
-        "-o",
-        "json",
-    ]);
-    assert_eq!(planned.code, 0, "{planned:?}");
+    cluster
+        .kctl(&[
+            "plugin",
+            "install",
+            path,
+            "--all-nodes",
+            "--dry-run",
+            "-o",
+            "json",
+        ])
+        .ok();
     assert_eq!(
         cluster
             .json(&["operation", "list"])
@@ -264,7 +294,12 @@ fn json_output_and_exit_codes_are_stable() {
         "a dry run must start nothing"
     );
     assert_eq!(cluster.loaded_on("probe"), [None]);
+}
 
+/// Returns the id of the one operation that this starts.
+fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
+    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = path.to_str().unwrap();
     let id = uuid::Uuid::new_v4().to_string();
     let install = [
         "plugin",
@@ -277,9 +312,9 @@ fn json_output_and_exit_codes_are_stable() {
         "json",
     ];
     let first: Value = serde_json::from_str(&cluster.kctl(&install).out).unwrap();
-    let again: Value = serde_json::from_str(&cluster.kctl(&install).out).unwrap();
+    let second: Value = serde_json::from_str(&cluster.kctl(&install).out).unwrap();
     assert_eq!(
-        first["id"], again["id"],
+        first["id"], second["id"],
         "a repeated request must return the same operation"
     );
     assert_eq!(
@@ -290,8 +325,9 @@ fn json_output_and_exit_codes_are_stable() {
             .len(),
         1
     );
+
     let other = plugins::good(cluster.temp(), "probe", "2.0.0");
-    let reused = cluster.kctl(&[
+    let output = cluster.kctl(&[
         "plugin",
         "install",
         other.to_str().unwrap(),
@@ -299,10 +335,14 @@ fn json_output_and_exit_codes_are_stable() {
         "--request-id",
         &id,
     ]);
-    refused(&reused, 6, "REQUEST_ID_REUSED");
+    assert_error(&output, exit_code::CONFLICT, "REQUEST_ID_REUSED");
 
-    let operation = cluster.operation(first["id"].as_str().unwrap());
-    has(
+    first["id"].as_str().unwrap().to_owned()
+}
+
+fn assert_json_has_stable_keys(cluster: &Cluster, operation_id: &str) {
+    let operation = cluster.operation(operation_id);
+    assert_has_keys(
         &operation,
         &[
             "id",
@@ -317,7 +357,7 @@ fn json_output_and_exit_codes_are_stable() {
             "steps",
         ],
     );
-    has(
+    assert_has_keys(
         &operation["steps"][0],
         &[
             "name",
@@ -330,24 +370,25 @@ fn json_output_and_exit_codes_are_stable() {
     );
     assert!(operation["error"].is_null());
     assert!(operation["created_at"].as_str().unwrap().contains('T'));
+
     let status = cluster.json(&["status"]);
-    has(&status, &["cluster", "nodes", "plugins", "operations"]);
-    has(&status["cluster"], &["leader", "term", "members"]);
-    has(
+    assert_has_keys(&status, &["cluster", "nodes", "plugins", "operations"]);
+    assert_has_keys(&status["cluster"], &["leader", "term", "members"]);
+    assert_has_keys(
         &status["cluster"]["members"][0],
         &["id", "address", "role", "state", "applied_index"],
     );
     assert!(status["cluster"]["leader"].is_number());
     assert!(status["cluster"]["term"].is_number());
-    has(
+    assert_has_keys(
         &status["nodes"][0],
         &["id", "group", "state", "kong_version", "plugins"],
     );
-    has(
+    assert_has_keys(
         &status["nodes"][0]["plugins"][0],
         &["name", "version", "digest", "stage", "state"],
     );
-    has(
+    assert_has_keys(
         &status["plugins"][0],
         &[
             "name",
@@ -360,36 +401,49 @@ fn json_output_and_exit_codes_are_stable() {
         ],
     );
     assert_eq!(status["cluster"], cluster.json(&["cluster", "status"]));
+}
 
+fn assert_lists_print_in_every_format(cluster: &Cluster) {
     for format in ["table", "wide", "yaml", "jsonl", "name"] {
-        for read in [
+        for args in [
             &["plugin", "list"][..],
             &["node", "list"],
             &["operation", "list"],
         ] {
-            let ran = cluster.kctl(&[read, &["-o", format]].concat());
-            assert_eq!(ran.code, 0, "{ran:?}");
-            assert!(!ran.out.is_empty(), "{ran:?}");
-            assert!(!ran.out.contains('\u{1b}'), "{ran:?}");
+            let output = cluster.kctl(&[args, &["-o", format]].concat());
+            assert_eq!(output.code, 0, "{output:?}");
+            assert!(!output.out.is_empty(), "{output:?}");
+            assert!(!output.out.contains('\u{1b}'), "{output:?}");
         }
     }
-    let unknown = uuid::Uuid::new_v4().to_string();
-    for read in [
+}
+
+fn assert_failures_have_their_exit_codes(cluster: &Cluster) {
+    let unknown_id = uuid::Uuid::new_v4().to_string();
+    for args in [
         &["plugin", "get", "absent"][..],
         &["node", "get", "absent"],
-        &["operation", "status", &unknown],
+        &["operation", "status", &unknown_id],
         &["plugin", "remove", "absent", "--all-nodes", "--yes"],
     ] {
-        let ran = cluster.kctl(read);
-        assert_eq!(ran.code, 5, "{read:?}: {ran:?}");
-        assert!(!ran.err.is_empty());
+        let output = cluster.kctl(args);
+        assert_eq!(output.code, exit_code::NOT_FOUND, "{args:?}: {output:?}");
+        assert!(!output.err.is_empty());
     }
-    let lower = plugins::good(cluster.temp(), "probe", "0.9.0");
-    refused(
-        &cluster.kctl(&["plugin", "install", lower.to_str().unwrap(), "--all-nodes"]),
-        6,
+
+    let older_release = plugins::good(cluster.temp(), "probe", "0.9.0");
+    assert_error(
+        &cluster.kctl(&[
+            "plugin",
+            "install",
+            older_release.to_str().unwrap(),
+            "--all-nodes",
+        ]),
+        exit_code::CONFLICT,
         "DOWNGRADE",
     );
+
+    // A timeout ends the command, but not the operation.
     let late = cluster.kctl(&[
         "plugin",
         "remove",
@@ -399,21 +453,23 @@ fn json_output_and_exit_codes_are_stable() {
         "--timeout",
         "1ms",
     ]);
-    assert_eq!(late.code, 8, "{late:?}");
+    assert_eq!(late.code, exit_code::IN_PROGRESS, "{late:?}");
+
     let id = cluster.newest_operation()["id"]
         .as_str()
         .unwrap()
         .to_owned();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
-    assert_eq!(cluster.kctl(&["operation", "status", &id, "-w"]).code, 0);
+    cluster.kctl(&["operation", "status", &id, "-w"]).ok();
 }
 
 #[test]
 fn dev_down_stops_all_processes() {
     let cluster = Cluster::start(1, 1);
     let dev = cluster.dev();
-    let down = cluster.kctl(&["dev", "down", "--dir", cluster.dir.to_str().unwrap()]);
-    assert_eq!(down.code, 0, "{down:?}");
+    cluster
+        .kctl(&["dev", "down", "--dir", cluster.dir.to_str().unwrap()])
+        .ok();
     for pid in [
         &dev["members"][0]["pid"],
         &dev["nodes"][0]["kong_pid"],

@@ -29,7 +29,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("sandbox", &["shared", "net"]),
 ];
 
-fn packages() -> Vec<Value> {
+fn read_workspace_packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args([
@@ -53,38 +53,56 @@ fn packages() -> Vec<Value> {
     metadata["packages"].as_array().unwrap().clone()
 }
 
+/// The dependencies of the crate `kctl-NAME`, without those for tests and build scripts.
+fn dependencies<'a>(packages: &'a [Value], name: &str) -> Vec<&'a str> {
+    let package = packages
+        .iter()
+        .find(|package| package["name"] == format!("kctl-{name}"))
+        .unwrap();
+    package["dependencies"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|dependency| dependency["kind"].is_null())
+        .filter_map(|dependency| dependency["name"].as_str())
+        .collect()
+}
+
 #[test]
 fn crates_depend_only_on_their_lower_layers() {
-    let packages = packages();
-    let dependencies = |name: &str| -> Vec<&str> {
-        let package = packages
-            .iter()
-            .find(|package| package["name"] == format!("kctl-{name}"))
-            .unwrap();
-        let all = package["dependencies"].as_array().unwrap().iter();
-        all.filter(|dependency| dependency["kind"].is_null())
-            .filter_map(|d| d["name"].as_str())
-            .collect()
-    };
-
+    let packages = read_workspace_packages();
     for (name, allowed) in LAYERS {
-        for own in dependencies(name)
-            .into_iter()
-            .filter_map(|other| other.strip_prefix("kctl-"))
-        {
-            assert!(allowed.contains(&own), "kctl-{name} depends on kctl-{own}");
+        for dependency in dependencies(&packages, name) {
+            if let Some(layer) = dependency.strip_prefix("kctl-") {
+                assert!(
+                    allowed.contains(&layer),
+                    "kctl-{name} depends on {dependency}"
+                );
+            }
         }
     }
-    for heavy in ["rustls", "reqwest", "clap", "zip", "tar"] {
-        let is_used = ["shared", "core"]
-            .into_iter()
-            .any(|name| dependencies(name).contains(&heavy));
-        assert!(!is_used, "the state machine depends on {heavy}");
+}
+
+#[test]
+fn the_state_machine_depends_on_no_heavy_library() {
+    let packages = read_workspace_packages();
+    for name in ["shared", "core"] {
+        for library in ["rustls", "reqwest", "clap", "zip", "tar"] {
+            assert!(
+                !dependencies(&packages, name).contains(&library),
+                "kctl-{name} depends on {library}"
+            );
+        }
     }
-    for terminal in ["clap", "indicatif"] {
+}
+
+#[test]
+fn the_source_crate_depends_on_no_terminal_library() {
+    let packages = read_workspace_packages();
+    for library in ["clap", "indicatif"] {
         assert!(
-            !dependencies("source").contains(&terminal),
-            "kctl-source depends on {terminal}"
+            !dependencies(&packages, "source").contains(&library),
+            "kctl-source depends on {library}"
         );
     }
 }

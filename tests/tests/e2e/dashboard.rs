@@ -1,4 +1,5 @@
-//! The events that the dashboard receives while a cluster changes.
+//! The dashboard (docs/dashboard.md). This file tests the server-sent events that keep its pages
+//! current; the modules test the pages, the local proxy and the API.
 
 mod browser;
 mod fleet;
@@ -16,26 +17,35 @@ use kctl_tests::{plugins, until};
 use serde_json::Value;
 
 /// The `status` events of a member, each with the time when it arrived.
-fn statuses(cluster: &Cluster, http: &str) -> mpsc::Receiver<(Instant, Value)> {
+fn subscribe_to_status(cluster: &Cluster, http: &str) -> mpsc::Receiver<(Instant, Value)> {
     let dir = cluster.dir.clone();
     let url = format!("{http}/events");
-    let (events, received) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let mut kind = String::new();
+
+        // The closure returns whether to read on.
         follow(&dir, None, &url, |line| {
             if let Some(name) = line.strip_prefix("event: ") {
                 kind = name.to_owned();
             }
-            let data = line.strip_prefix("data: ").filter(|_| kind == "status");
-            let view = data.and_then(|data| serde_json::from_str(data).ok());
-            view.is_none_or(|view| events.send((Instant::now(), view)).is_ok())
+            if kind == "status"
+                && let Some(data) = line.strip_prefix("data: ")
+                && let Ok(status) = serde_json::from_str(data)
+            {
+                return sender.send((Instant::now(), status)).is_ok();
+            }
+            true
         });
     });
-    received
+    receiver
 }
 
-fn version_in(view: &Value, node: &str, plugin: &str) -> Option<String> {
-    let node = view["nodes"].as_array()?.iter().find(|n| n["id"] == node)?;
+fn enabled_version(status: &Value, node: &str, plugin: &str) -> Option<String> {
+    let node = status["nodes"]
+        .as_array()?
+        .iter()
+        .find(|n| n["id"] == node)?;
     let plugin = node["plugins"]
         .as_array()?
         .iter()
@@ -49,42 +59,45 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
     let streams: Vec<_> = cluster
         .members()
         .iter()
-        .map(|m| statuses(&cluster, m["http"].as_str().unwrap()))
+        .map(|m| subscribe_to_status(&cluster, m["http"].as_str().unwrap()))
         .collect();
     let path = plugins::good(cluster.temp(), "shown", "1.0.0");
-    let ran = cluster.kctl(&[
-        "plugin",
-        "install",
-        path.to_str().unwrap(),
-        "--all-nodes",
-        "--detach",
-    ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let mut loaded = BTreeMap::new();
+    cluster
+        .kctl(&[
+            "plugin",
+            "install",
+            path.to_str().unwrap(),
+            "--all-nodes",
+            "--detach",
+        ])
+        .ok();
+    let mut loaded_at = BTreeMap::new();
     until("Kong itself to show the plugin on both nodes", || {
         for node in cluster.nodes() {
             if cluster.loaded(&node, "shown").is_some() {
-                loaded
+                loaded_at
                     .entry(node["id"].as_str().unwrap().to_owned())
                     .or_insert_with(Instant::now);
             }
         }
-        (loaded.len() == 2).then_some(())
+        (loaded_at.len() == 2).then_some(())
     });
+
+    // Every member's stream must follow. The delays are printed, but not asserted.
     for stream in streams {
-        let mut shown = BTreeMap::new();
-        while shown.len() < 2 {
-            let (at, view) = stream.recv_timeout(deadline()).expect("a status event");
-            for id in loaded.keys() {
-                if version_in(&view, id, "shown").as_deref() == Some("1.0.0") {
-                    shown.entry(id.clone()).or_insert(at);
+        let mut shown_at = BTreeMap::new();
+        while shown_at.len() < 2 {
+            let (received_at, status) = stream.recv_timeout(deadline()).expect("a status event");
+            for id in loaded_at.keys() {
+                if enabled_version(&status, id, "shown").as_deref() == Some("1.0.0") {
+                    shown_at.entry(id.clone()).or_insert(received_at);
                 }
             }
         }
-        for (id, at) in shown {
+        for (id, received_at) in shown_at {
             eprintln!(
                 "{id}: shown {:?} after Kong showed it",
-                at.saturating_duration_since(loaded[&id])
+                received_at.saturating_duration_since(loaded_at[&id])
             );
         }
     }

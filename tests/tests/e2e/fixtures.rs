@@ -2,4 +2,6 @@
 
 pub mod agent;
 pub mod database;
+pub mod exit_code;
 pub mod node;
+pub mod output;

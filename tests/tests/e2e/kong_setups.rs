@@ -20,6 +20,8 @@ use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
+use crate::fixtures::exit_code;
+
 #[test]
 fn a_node_without_an_admin_api_works_with_the_others() {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
@@ -28,11 +30,13 @@ fn a_node_without_an_admin_api_works_with_the_others() {
     comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
     let reloads = cluster.hups(&proxy);
     goes(&cluster, "golden");
+
     // One reload to drop the plugin, and none for the deletion of its files.
     assert_eq!(cluster.hups(&proxy), reloads + 1);
 }
 
-fn declare(node: &Value, plugins: &str) {
+/// Writes the node's declarative file with one route. `plugins` is the YAML of that route's plugins.
+fn write_declarative_file(node: &Value, plugins: &str) {
     let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
     let routes = format!("  routes:\n  - name: r\n    paths: [/r]\n{plugins}");
     fs::write(
@@ -49,7 +53,7 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
     for node in &nodes {
-        declare(node, "");
+        write_declarative_file(node, "");
         let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
         reshape(
             node,
@@ -59,10 +63,11 @@ fn nodes_without_a_database_keep_their_own_configuration() {
             ],
         );
     }
-    let uses = "    plugins:\n    - name: golden\n";
+
+    let route_plugins = "    plugins:\n    - name: golden\n";
     comes(&cluster, "golden", || {
         for node in &nodes {
-            declare(node, uses);
+            write_declarative_file(node, route_plugins);
             kong(
                 node,
                 &[
@@ -75,13 +80,16 @@ fn nodes_without_a_database_keep_their_own_configuration() {
             );
         }
     });
+
+    // The files belong to the user. A removal names them, and waits until they drop the plugin.
     let preview = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
     for node in &nodes {
         let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
         let line = format!("{}: {}", text(node, "id"), file.display());
         assert!(preview.out.contains(&line), "{preview:?}");
     }
-    let begun = cluster.kctl(&[
+
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "golden",
@@ -89,32 +97,33 @@ fn nodes_without_a_database_keep_their_own_configuration() {
         "--yes",
         "--detach",
     ]);
-    let id = begun.out.trim();
+    let id = output.out.trim();
     until("the removal to wait for the declarative file", || {
         (cluster.operation(id)["waiting_on"][0]["reason"] == "DECLARED_IN_FILE").then_some(())
     });
-    assert!(
-        nodes
-            .iter()
-            .all(|node| cluster.directive(node).contains("golden"))
-    );
-    nodes.iter().for_each(|node| declare(node, ""));
+
+    for node in &nodes {
+        assert!(cluster.directive(node).contains("golden"));
+    }
+    for node in &nodes {
+        write_declarative_file(node, "");
+    }
     assert_eq!(cluster.wait_ended(id)["phase"], "Succeeded");
     until_served(&nodes, None);
 }
 
 /// Starts Kong with these settings as environment variables, without a kong.conf.
-fn start_from_environment(node: &Value, settings: &str, more: &[(&str, &str)]) {
+fn start_from_environment(node: &Value, settings: &str, extra_settings: &[(&str, &str)]) {
     let variables = settings.lines().filter_map(|line| line.split_once('='));
     let variables =
         variables.map(|(key, value)| (format!("KONG_{}", key.trim().to_uppercase()), value.trim()));
-    let ended = Command::new(text(node, "kong"))
+    let output = Command::new(text(node, "kong"))
         .args(["start", "-p", text(node, "prefix")])
         .envs(variables)
-        .envs(more.iter().copied())
+        .envs(extra_settings.iter().copied())
         .output()
         .unwrap();
-    assert!(ended.status.success(), "{ended:?}");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
@@ -125,58 +134,62 @@ fn settings_from_the_environment_are_kept() {
         .iter()
         .map(|node| fs::read_to_string(text(node, "conf")).unwrap())
         .collect();
-    let restart = |more: &[(&str, &str)]| {
+    let restart = |extra_settings: &[(&str, &str)]| {
         for (node, settings) in nodes.iter().zip(&settings) {
             stop_kong(node);
-            start_from_environment(node, settings, more);
+            start_from_environment(node, settings, extra_settings);
         }
     };
-    nodes
-        .iter()
-        .for_each(|node| fs::write(text(node, "conf"), "# see the environment\n").unwrap());
+
+    for node in &nodes {
+        fs::write(text(node, "conf"), "# see the environment\n").unwrap();
+    }
     restart(&[]);
     comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
     goes(&cluster, "golden");
 
+    // kctl cannot override a plugin list from the environment, so it suggests the new value.
     restart(&[("KONG_PLUGINS", "bundled")]);
-    let named = cluster.install(&plugins::good(cluster.temp(), "hidden", "1.0.0"));
+    let output = cluster.install(&plugins::good(cluster.temp(), "hidden", "1.0.0"));
     assert!(
-        format!("{named:?}").contains("KONG_PLUGINS=bundled,hidden"),
-        "{named:?}"
+        format!("{output:?}").contains("KONG_PLUGINS=bundled,hidden"),
+        "{output:?}"
     );
 }
 
 #[test]
 fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    let state = |node: &Value| kong(node, &["migrations", "list", "-c", text(node, "conf")]);
-    let first = plugins::with_tables(&root, "tabled", "1.0.0", &[("000_base", false)]);
-    let installed = cluster.install(&first);
-    assert_eq!(installed.code, 0, "{installed:?}");
+    let root = cluster.temp();
+    let list_migrations =
+        |node: &Value| kong(node, &["migrations", "list", "-c", text(node, "conf")]);
+    let first = plugins::with_tables(root, "tabled", "1.0.0", &[("000_base", false)]);
+    cluster.install(&first).ok();
     let node = cluster.nodes()[0].clone();
     assert!(
-        state(&node).contains("tabled: 000_base\n"),
+        list_migrations(&node).contains("tabled: 000_base\n"),
         "{}",
-        state(&node)
+        list_migrations(&node)
     );
     use_on_route(&cluster, "tabled");
-    let next = plugins::with_tables(
-        &root,
+
+    // The new migration has a second part, which runs once all nodes have the release.
+    let upgrade = plugins::with_tables(
+        root,
         "tabled",
         "2.0.0",
         &[("000_base", false), ("001_more", true)],
     );
-    let upgraded = cluster.install(&next);
-    assert_eq!(upgraded.code, 0, "{upgraded:?}");
+    cluster.install(&upgrade).ok();
     until("the second part to run", || {
-        state(&node)
+        list_migrations(&node)
             .contains("tabled: 000_base, 001_more\n")
             .then_some(())
     });
-    let plain = cluster.install(&plugins::good(&root, "plain", "1.0.0"));
-    assert_eq!(plain.code, 0, "{plain:?}");
-    let removed = cluster.kctl(&[
+
+    // A removal names the plugin's tables, also in a batch.
+    cluster.install(&plugins::good(root, "plain", "1.0.0")).ok();
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "tabled",
@@ -184,10 +197,10 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
         "--all-nodes",
         "--yes",
     ]);
-    assert_eq!(removed.code, 0, "{removed:?}");
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        removed.out.contains("tabled_000_base, tabled_001_more"),
-        "{removed:?}"
+        output.out.contains("tabled_000_base, tabled_001_more"),
+        "{output:?}"
     );
 }
 
@@ -197,7 +210,7 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     let nodes = cluster.nodes();
     let file = |node: &Value| Path::new(text(node, "conf")).with_file_name("kong.yml");
     for node in &nodes {
-        declare(node, "    plugins:\n    - name: key-auth\n");
+        write_declarative_file(node, "    plugins:\n    - name: key-auth\n");
         reshape(
             node,
             &[
@@ -206,12 +219,10 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
             ],
         );
     }
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
-            .code,
-        0
-    );
+
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     let set = [
         "config",
         "set",
@@ -221,24 +232,24 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
         "r",
         "-y",
     ];
-    let ran = cluster.kctl(&set);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("--own-config"), "{ran:?}");
-    assert_eq!(cluster.kctl(&["group", "set", "--own-config"]).code, 0);
-    let ran = cluster.kctl(&set);
-    assert_eq!(ran.code, 0, "{ran:?}");
+
+    // kctl edits the files only after the group has allowed it.
+    let output = cluster.kctl(&set);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("--own-config"), "{output:?}");
+    cluster.kctl(&["group", "set", "--own-config"]).ok();
+    cluster.kctl(&set).ok();
     for node in &nodes {
-        let declared = fs::read_to_string(file(node)).unwrap();
-        assert!(declared.contains("x-mine"), "{declared}");
-        assert!(declared.contains("key-auth"), "{declared}");
+        let file_text = fs::read_to_string(file(node)).unwrap();
+        assert!(file_text.contains("x-mine"), "{file_text}");
+        assert!(file_text.contains("key-auth"), "{file_text}");
         let entities = cluster.entities(node, "golden").unwrap();
         assert_eq!(entities[0]["config"]["header"], "x-mine", "{entities:#?}");
     }
+
     // Its removal takes the configuration out of the files without help.
-    assert_eq!(cluster.remove("golden").code, 0);
-    assert!(
-        nodes
-            .iter()
-            .all(|node| !fs::read_to_string(file(node)).unwrap().contains("golden"))
-    );
+    cluster.remove("golden").ok();
+    for node in &nodes {
+        assert!(!fs::read_to_string(file(node)).unwrap().contains("golden"));
+    }
 }

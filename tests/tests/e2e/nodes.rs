@@ -15,12 +15,15 @@ use kctl_tests::process::{hold, kill, signal};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
+
 fn id(node: &Value) -> String {
     node["id"].as_str().unwrap().to_owned()
 }
 
 /// The node as `kctl node list` shows it; `Null` if it is not known.
-fn shown(cluster: &Cluster, id: &str) -> Value {
+fn node_status(cluster: &Cluster, id: &str) -> Value {
     let all = cluster.json(&["node", "list"]);
     let nodes = all
         .as_array()
@@ -33,101 +36,91 @@ fn shown(cluster: &Cluster, id: &str) -> Value {
         .unwrap_or_default()
 }
 
-fn says(node: &Value, code: &str) -> bool {
+fn has_condition(node: &Value, code: &str) -> bool {
     node["conditions"]
         .as_array()
         .is_some_and(|c| c.iter().any(|c| c["code"] == code))
 }
 
-fn begin(cluster: &Cluster, sources: &Path) -> String {
-    let ran = cluster.kctl(&[
+/// Starts an install on all nodes, and returns the id of its operation.
+fn start_install(cluster: &Cluster, sources: &Path) -> String {
+    let output = cluster.kctl(&[
         "plugin",
         "install",
         sources.to_str().unwrap(),
         "--all-nodes",
         "--detach",
     ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.out.trim().to_owned()
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out.trim().to_owned()
 }
 
 #[test]
 fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     let cluster = Cluster::start(1, 2);
-    let root = cluster.temp().to_owned();
-    let held = id(&cluster.nodes()[1]);
-    assert_eq!(
-        cluster
-            .kctl(&["node", "hold", &held, "-m", "being measured"])
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    let held_id = id(&cluster.nodes()[1]);
+    cluster
+        .kctl(&["node", "hold", &held_id, "-m", "being measured"])
+        .ok();
     until("the node to be held", || {
-        (shown(&cluster, &held)["state"] == "Held").then_some(())
+        (node_status(&cluster, &held_id)["state"] == "Held").then_some(())
     });
-    assert!(cluster.kctl(&["node", "list"]).ok().contains("‖ Held"));
-    let first = begin(&cluster, &plugins::good(&root, "golden", "1.0.0"));
+    assert_contains(&cluster.kctl(&["node", "list"]).ok(), "‖ Held");
+
+    let first = start_install(&cluster, &plugins::good(root, "golden", "1.0.0"));
     cluster.waits_for(&first, "NODE_HELD");
     assert!(!cluster.directive(&cluster.nodes()[1]).contains("golden"));
-    assert_eq!(
-        cluster.kctl(&["group", "hold", "-m", "night shift"]).code,
-        0
-    );
-    assert_eq!(cluster.kctl(&["node", "unhold", &held]).code, 0);
+    cluster.kctl(&["group", "hold", "-m", "night shift"]).ok();
+    cluster.kctl(&["node", "unhold", &held_id]).ok();
     cluster.waits_for(&first, "GROUP_HELD");
-    assert_eq!(cluster.kctl(&["group", "unhold"]).code, 0);
+    cluster.kctl(&["group", "unhold"]).ok();
     assert_eq!(cluster.wait_ended(&first)["phase"], "Succeeded");
 
     // A window that is days away, so that it cannot open during the test.
+    // Day 0 of the Unix epoch was a Thursday.
     let days = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
     let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][((days + 3) % 7) as usize];
-    let refused = cluster.kctl(&["group", "set", "--window", "whenever"]);
-    assert!(refused.code == 1, "{refused:?}");
-    assert!(refused.err.contains("WINDOW_INVALID"), "{refused:?}");
-    assert_eq!(
-        cluster
-            .kctl(&["group", "set", "--window", &format!("{day} 10:00-10:30")])
-            .code,
-        0
-    );
-    let listed = cluster.kctl(&["group", "list"]);
+    let output = cluster.kctl(&["group", "set", "--window", "whenever"]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("WINDOW_INVALID"), "{output:?}");
+
+    cluster
+        .kctl(&["group", "set", "--window", &format!("{day} 10:00-10:30")])
+        .ok();
+    let output = cluster.kctl(&["group", "list"]);
     assert!(
-        listed.out.contains(&format!("{day} 10:00-10:30 UTC")),
-        "{listed:?}"
+        output.out.contains(&format!("{day} 10:00-10:30 UTC")),
+        "{output:?}"
     );
-    let second = begin(&cluster, &plugins::good(&root, "silver", "1.0.0"));
+
+    let second = start_install(&cluster, &plugins::good(root, "silver", "1.0.0"));
     cluster.waits_for(&second, "WINDOW_CLOSED");
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| !cluster.directive(n).contains("silver"))
-    );
-    assert_eq!(cluster.kctl(&["group", "set", "--no-windows"]).code, 0);
+    for node in &cluster.nodes() {
+        assert!(!cluster.directive(node).contains("silver"));
+    }
+    cluster.kctl(&["group", "set", "--no-windows"]).ok();
     assert_eq!(cluster.wait_ended(&second)["phase"], "Succeeded");
 
-    // The database has a node without an agent.
-    assert_eq!(
-        cluster.kctl(&["group", "set", "--expect-nodes", "3"]).code,
-        0
-    );
-    let refused = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
-    assert!(refused.code == 6, "{refused:?}");
-    assert!(refused.err.contains("UNEXPECTED_NODES"), "{refused:?}");
+    // A removal is refused while the group expects a node that has no agent.
+    cluster.kctl(&["group", "set", "--expect-nodes", "3"]).ok();
+    let output = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("UNEXPECTED_NODES"), "{output:?}");
     assert!(
-        refused
+        output
             .err
             .contains("kctl group set default --expect-nodes 2"),
-        "{refused:?}"
+        "{output:?}"
     );
-    assert!(cluster.kctl(&["group", "list"]).out.contains("2 of 3"));
-    assert_eq!(
-        cluster.kctl(&["group", "set", "--expect-nodes", "2"]).code,
-        0
-    );
-    let removed = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
-    assert_eq!(removed.code, 0, "{removed:?}");
-    assert_eq!(cluster.kctl(&["group", "set"]).code, 64);
+    assert_contains(&cluster.kctl(&["group", "list"]).out, "2 of 3");
+
+    cluster.kctl(&["group", "set", "--expect-nodes", "2"]).ok();
+    cluster
+        .kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"])
+        .ok();
+    assert_eq!(cluster.kctl(&["group", "set"]).code, exit_code::USAGE);
+
     let audit = cluster.kctl(&["audit"]);
     for verb in [
         "node.hold",
@@ -141,9 +134,11 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     }
 }
 
-/// Adds load balancer hooks to a node's agent. They log each call, and whether kong.conf listed the plugin at that
-/// moment.
-fn balance(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
+/// Adds load balancer hooks to a node's agent, and returns their directory.
+///
+/// Each call appends `out|in NODE LISTED` to `lb.log`; `LISTED` is 1 if kong.conf lists the plugin
+/// at that moment. Draining fails while a file `lb.full` exists.
+fn add_load_balancer_hooks(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
     let config = agent_config(node);
     let dir = config.parent().unwrap().to_owned();
     let script = dir.join("lb");
@@ -163,12 +158,13 @@ fn balance(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
         script.display()
     );
     fs::write(&config, fs::read_to_string(&config).unwrap() + &hooks).unwrap();
+
     // The agent's supervisor restarts it with the new configuration.
     kill(&node["agent_pid"]);
     let name = id(node);
-    let old = node["agent_pid"].clone();
+    let old_pid = node["agent_pid"].clone();
     until("the agent to be started again", || {
-        (cluster.node(&name)["agent_pid"] != old).then_some(())
+        (cluster.node(&name)["agent_pid"] != old_pid).then_some(())
     });
     dir
 }
@@ -176,23 +172,20 @@ fn balance(cluster: &Cluster, node: &Value) -> std::path::PathBuf {
 #[test]
 fn a_node_is_drained_while_its_kong_reloads() {
     let cluster = Cluster::start(1, 2);
-    let root = cluster.temp().to_owned();
+    let root = cluster.temp();
     let node = cluster.nodes()[1].clone();
     let name = id(&node);
-    let dir = balance(&cluster, &node);
+    let dir = add_load_balancer_hooks(&cluster, &node);
     let log = || fs::read_to_string(dir.join("lb.log")).unwrap_or_default();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     assert_eq!(log(), format!("out {name} 0\nin {name} 1\n"));
 
     // If the node cannot be drained, the agent changes nothing and reports why.
     fs::write(dir.join("lb.full"), "").unwrap();
-    let hups = cluster.hups(&cluster.node(&name));
-    let ran = cluster.kctl(&[
+    let reloads = cluster.hups(&cluster.node(&name));
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "golden",
@@ -200,10 +193,11 @@ fn a_node_is_drained_while_its_kong_reloads() {
         "--yes",
         "--detach",
     ]);
-    let removal = ran.out.trim().to_owned();
+    let removal = output.out.trim().to_owned();
     cluster.waits_for(&removal, "DRAIN_FAILED");
-    assert_eq!(cluster.hups(&cluster.node(&name)), hups);
+    assert_eq!(cluster.hups(&cluster.node(&name)), reloads);
     assert!(cluster.directive(&cluster.node(&name)).contains("golden"));
+
     fs::remove_file(dir.join("lb.full")).unwrap();
     assert_eq!(cluster.wait_ended(&removal)["phase"], "Succeeded");
     assert!(
@@ -214,14 +208,14 @@ fn a_node_is_drained_while_its_kong_reloads() {
 
     // Drain by hand, until the undrain.
     let lines = log().lines().count();
-    assert_eq!(cluster.kctl(&["node", "drain", &name]).code, 0);
+    cluster.kctl(&["node", "drain", &name]).ok();
     until("the node to be drained", || {
         (log().lines().count() == lines + 1).then_some(())
     });
     until("the node's state to be Draining", || {
-        (shown(&cluster, &name)["state"] == "Draining").then_some(())
+        (node_status(&cluster, &name)["state"] == "Draining").then_some(())
     });
-    assert_eq!(cluster.kctl(&["node", "undrain", &name]).code, 0);
+    cluster.kctl(&["node", "undrain", &name]).ok();
     until("the node to be undrained", || {
         log()
             .ends_with(&format!("out {name} 0\nin {name} 0\n"))
@@ -232,57 +226,53 @@ fn a_node_is_drained_while_its_kong_reloads() {
 #[test]
 fn a_decommissioned_node_returns_only_after_approval() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let node = cluster.nodes()[2].clone();
     let name = id(&node);
-    let live = cluster.kctl(&["node", "decommission", &name, "--attest", "--yes"]);
-    assert!(live.code == 6, "{live:?}");
-    assert!(live.err.contains("NODE_IS_LIVE"), "{live:?}");
-    let ran = cluster.kctl(&["node", "decommission", &name, "--yes", "-m", "rack is sold"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+
+    // `--attest` is only for nodes that are gone.
+    let output = cluster.kctl(&["node", "decommission", &name, "--attest", "--yes"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("NODE_IS_LIVE"), "{output:?}");
+    cluster
+        .kctl(&["node", "decommission", &name, "--yes", "-m", "rack is sold"])
+        .ok();
     assert!(cluster.files(&node, "golden").is_empty());
     assert!(!cluster.directive(&node).contains("golden"));
+
     // Its agent keeps connecting, and is rejected.
     until("the node to be rejected", || {
-        says(&shown(&cluster, &name), "NODE_DECOMMISSIONED").then_some(())
+        has_condition(&node_status(&cluster, &name), "NODE_DECOMMISSIONED").then_some(())
     });
     assert_eq!(
         cluster
-            .install(&plugins::good(&root, "silver", "1.0.0"))
+            .install(&plugins::good(root, "silver", "1.0.0"))
             .code,
         0,
         "operations must continue without the node"
     );
     assert!(!cluster.directive(&node).contains("silver"));
-    assert_eq!(
-        cluster
-            .kctl(&["node", "approve", &name, "-m", "bought back"])
-            .code,
-        0
-    );
+
+    cluster
+        .kctl(&["node", "approve", &name, "-m", "bought back"])
+        .ok();
     until("the node to have all plugins again", || {
         let directive = cluster.directive(&node);
         (directive.contains("golden") && directive.contains("silver")).then_some(())
     });
-    assert_eq!(shown(&cluster, &name)["state"], "Live");
+    assert_eq!(node_status(&cluster, &name)["state"], "Live");
 }
 
 #[test]
 fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
 
     // The agent lost its state, so it looks like another installation with the same name.
     let node = cluster.nodes()[1].clone();
@@ -302,15 +292,15 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     fs::rename(state_dir, format!("{state_dir}.lost")).unwrap();
     kill(&node["agent_pid"]);
     until("the node to be rejected", || {
-        says(&shown(&cluster, &name), "NODE_ID_IN_USE").then_some(())
+        has_condition(&node_status(&cluster, &name), "NODE_ID_IN_USE").then_some(())
     });
-    assert_eq!(cluster.kctl(&["node", "approve", &name]).code, 0);
+    cluster.kctl(&["node", "approve", &name]).ok();
     until("the node to be accepted", || {
-        (shown(&cluster, &name)["state"] == "Live").then_some(())
+        (node_status(&cluster, &name)["state"] == "Live").then_some(())
     });
     until("its plugin to be verified again", || {
         let loaded = cluster.loaded(&cluster.node(&name), "golden");
-        let node = shown(&cluster, &name);
+        let node = node_status(&cluster, &name);
         let stage = node["plugins"]
             .as_array()?
             .iter()
@@ -320,9 +310,9 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     });
 
     // A removal waits for an unreachable node until a person attests that it is gone.
-    let gone = cluster.nodes()[2].clone();
-    hold(&gone["agent_pid"]);
-    let ran = cluster.kctl(&[
+    let lost_node = cluster.nodes()[2].clone();
+    hold(&lost_node["agent_pid"]);
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "golden",
@@ -330,30 +320,35 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
         "--yes",
         "--detach",
     ]);
-    let removal = ran.out.trim().to_owned();
+    let removal = output.out.trim().to_owned();
     cluster.waits_for(&removal, "AGENT_UNREACHABLE");
     until("its connection to time out", || {
-        let ran = cluster.kctl(&[
+        let output = cluster.kctl(&[
             "node",
             "decommission",
-            &id(&gone),
+            &id(&lost_node),
             "--attest",
             "--yes",
             "-m",
             "fire",
         ]);
-        assert!(ran.code == 0 || ran.err.contains("NODE_IS_LIVE"), "{ran:?}");
-        (ran.code == 0).then_some(())
+        assert!(
+            output.code == 0 || output.err.contains("NODE_IS_LIVE"),
+            "{output:?}"
+        );
+        (output.code == 0).then_some(())
     });
-    let ended = cluster.wait_ended(&removal);
-    assert_eq!(
-        (&ended["phase"], &ended["partial"]),
-        (&"Succeeded".into(), &false.into()),
-        "{ended:#}"
-    );
-    signal(&gone["agent_pid"], "CONT");
+    let operation = cluster.wait_ended(&removal);
+    assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
+    assert_eq!(operation["partial"], false, "{operation:#}");
+
+    signal(&lost_node["agent_pid"], "CONT");
     until("the node to be rejected", || {
-        says(&shown(&cluster, &id(&gone)), "NODE_DECOMMISSIONED").then_some(())
+        has_condition(
+            &node_status(&cluster, &id(&lost_node)),
+            "NODE_DECOMMISSIONED",
+        )
+        .then_some(())
     });
 }
 
@@ -361,23 +356,25 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
 #[test]
 fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
+    let root = cluster.temp();
     let [first, others @ ..] = &cluster.nodes()[..] else {
         panic!("no nodes")
     };
-    let sources = plugins::good(&root, "golden", "1.0.0");
-    let ran = cluster.kctl(&[
+    let sources = plugins::good(root, "golden", "1.0.0");
+    let output = cluster.kctl(&[
         "plugin",
         "install",
         sources.to_str().unwrap(),
         "--node",
         &id(first),
     ]);
-    assert!(ran.code == 0, "{ran:?}");
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        ran.out.contains("Do not configure the plugin yet"),
-        "{ran:?}"
+        output.out.contains("Do not configure the plugin yet"),
+        "{output:?}"
     );
+
+    // Configure the plugin despite the warning. Status, dashboard and doctor name the same fix.
     let admin = first["admin"].as_str().unwrap();
     let (status, _) = request(
         reqwest::Method::POST,
@@ -386,18 +383,25 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     )
     .unwrap();
     assert_eq!(status, 201);
-    let cure = "kctl plugin enable golden --all-nodes";
-    let named = until("both nodes to be named", || {
+
+    let fix_command = "kctl plugin enable golden --all-nodes";
+    let problems = until("both nodes to be named", || {
         let list = cluster.json(&["status"])["attention"].clone();
         (list[0]["nodes"].as_array()?.len() == others.len()).then_some(list)
     });
+    assert_eq!(problems.as_array().unwrap().len(), 1, "{problems:#}");
     assert_eq!(
-        (named.as_array().unwrap().len(), named[0]["fix"].as_str()),
-        (1, Some(cure)),
-        "{named:#}"
+        problems[0]["fix"].as_str(),
+        Some(fix_command),
+        "{problems:#}"
     );
-    let seen = cluster.kctl(&["status"]).out;
-    assert!(others.iter().all(|node| seen.contains(&id(node))), "{seen}");
+
+    let status_text = cluster.kctl(&["status"]).out;
+    assert!(
+        others.iter().all(|node| status_text.contains(&id(node))),
+        "{status_text}"
+    );
+
     // The page follows the status a moment later.
     let address = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
     let page = until("the page's title to count both nodes", || {
@@ -407,24 +411,22 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
             .contains("IN_USE_NOT_ENABLED on 2 nodes")
             .then(|| page.clone())
     });
-    assert!(seen.contains(cure), "{page}");
-    assert!(page.contains(cure), "{page}");
+    assert!(status_text.contains(fix_command), "{page}");
+    assert!(page.contains(fix_command), "{page}");
     assert!(!page.contains("tile good"), "{page}");
-    let doctor = cluster.kctl(&["doctor"]);
-    assert!(doctor.code == 1, "{doctor:?}");
-    assert!(doctor.out.contains(cure), "{doctor:?}");
 
-    assert_eq!(
-        cluster
-            .kctl(&["plugin", "enable", "golden", "--all-nodes"])
-            .code,
-        0
-    );
+    let doctor = cluster.kctl(&["doctor"]);
+    assert_eq!(doctor.code, exit_code::ERROR, "{doctor:?}");
+    assert!(doctor.out.contains(fix_command), "{doctor:?}");
+
+    cluster
+        .kctl(&["plugin", "enable", "golden", "--all-nodes"])
+        .ok();
     until("all problems to be gone", || {
         cluster.json(&["status"])["attention"]
             .as_array()?
             .is_empty()
             .then_some(())
     });
-    assert_eq!(cluster.kctl(&["doctor"]).code, 0);
+    cluster.kctl(&["doctor"]).ok();
 }

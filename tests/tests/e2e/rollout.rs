@@ -1,4 +1,6 @@
-//! Rollouts in waves, and the commands that users can give while they run.
+//! Rollouts in waves, and the commands that users can give while they run (docs/rollouts.md).
+//!
+//! The first wave is the *canary*. After a wave, the rollout *bakes*: it waits and watches.
 
 mod metrics;
 mod webhook;
@@ -11,90 +13,108 @@ use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> KctlOutput {
+use crate::fixtures::exit_code;
+
+fn install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> KctlOutput {
     cluster.kctl(
         &[
             &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-            more,
+            extra_args,
         ]
         .concat(),
     )
 }
 
-fn begin(cluster: &Cluster, path: &Path, more: &[&str]) -> String {
-    let ran = install(cluster, path, &[more, &["--detach"]].concat());
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.out.trim().to_owned()
+fn start_install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> String {
+    let output = install(cluster, path, &[extra_args, &["--detach"]].concat());
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out.trim().to_owned()
 }
 
-fn step_in(cluster: &Cluster, words: &[&str]) -> KctlOutput {
-    cluster.kctl(&[&["operation"], words].concat())
+fn kctl_operation(cluster: &Cluster, args: &[&str]) -> KctlOutput {
+    cluster.kctl(&[&["operation"], args].concat())
 }
 
 #[track_caller]
-fn refused(ran: &KctlOutput, code: &str) {
-    assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.err.contains(code), "{code}: {ran:?}");
+fn assert_conflict(output: &KctlOutput, code: &str) {
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains(code), "{code}: {output:?}");
 }
 
-fn loaded(cluster: &Cluster, plugin: &str) -> usize {
+fn count_nodes_with(cluster: &Cluster, plugin: &str) -> usize {
     cluster.loaded_on(plugin).iter().flatten().count()
 }
 
+/// Makes [`plugins::poisonable`] fail on this node, until the returned file is deleted.
 fn poison(cluster: &Cluster, node: &str) -> PathBuf {
     let path = Path::new(cluster.node(node)["prefix"].as_str().unwrap()).join("poison");
     std::fs::write(&path, "").unwrap();
     path
 }
 
-fn moment(time: &Value) -> jiff::Timestamp {
+fn parse_time(time: &Value) -> jiff::Timestamp {
     time.as_str().unwrap().parse().unwrap()
+}
+
+/// Waves of one, three and four nodes, which change one at a time.
+const WAVES: [&str; 6] = [
+    "--canary",
+    "1",
+    "--waves",
+    "1,50%,100%",
+    "--max-parallel",
+    "1",
+];
+/// Keeps an operation baking after its canary for longer than the test takes.
+const LONG_BAKE: [&str; 4] = ["--canary", "1", "--bake", "10m"];
+
+fn reload_counts(cluster: &Cluster) -> Vec<usize> {
+    cluster
+        .nodes()
+        .iter()
+        .map(|node| cluster.hups(node))
+        .collect()
 }
 
 #[test]
 fn a_failed_node_rolls_the_rollout_back_or_pauses_it() {
     let cluster = Cluster::start(1, 8);
-    let root = cluster.temp().to_owned();
-    let poisoned = poison(&cluster, "kong-5");
-    let rollout = [
-        "--canary",
-        "1",
-        "--waves",
-        "1,50%,100%",
-        "--max-parallel",
-        "1",
-        "--bake",
-        "2s",
-    ];
-    let hups = || -> Vec<_> { cluster.nodes().iter().map(|n| cluster.hups(n)).collect() };
+    let poison_file = poison(&cluster, "kong-5");
+    assert_failure_rolls_back(&cluster);
+    assert_failure_pauses_until_retry(&cluster, &poison_file);
+}
 
-    // By default the install is rolled back. Nodes whose wave had not begun do not reload.
+/// By default the install is rolled back. Nodes after the failed one do not reload.
+fn assert_failure_rolls_back(cluster: &Cluster) {
     let before: Vec<_> = cluster
         .nodes()
         .iter()
         .map(|n| cluster.footprint(n))
         .collect();
-    let ran = install(
-        &cluster,
-        &plugins::poisonable(&root, "moody", "1.0.0"),
-        &rollout,
+    let output = install(
+        cluster,
+        &plugins::poisonable(cluster.temp(), "moody", "1.0.0"),
+        &[&WAVES[..], &["--bake", "2s"]].concat(),
     );
-    assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(ran.err.contains("this node is poisoned"), "{ran:?}");
-    assert!(ran.err.contains("kong-5"), "{ran:?}");
-    assert!(ran.err.contains("BAKING"), "{ran:?}");
-    assert!(ran.err.contains("kctl operation promote"), "{ran:?}");
-    assert_eq!(loaded(&cluster, "moody"), 0);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(output.err.contains("this node is poisoned"), "{output:?}");
+    assert!(output.err.contains("kong-5"), "{output:?}");
+    assert!(output.err.contains("BAKING"), "{output:?}");
+    assert!(output.err.contains("kctl operation promote"), "{output:?}");
+    assert_eq!(count_nodes_with(cluster, "moody"), 0);
+
+    let reloads = reload_counts(cluster);
     assert_eq!(
-        hups()[5..],
-        [0, 0, 0],
-        "nodes after the one that failed were reloaded"
+        reloads[..5],
+        [2; 5],
+        "one for the install, one for the rollback"
     );
-    assert!(
-        hups()[..5].iter().all(|n| *n == 2),
-        "one reload for the install and one for the rollback: {:?}",
-        hups()
+    assert_eq!(
+        reloads[5..],
+        [0; 3],
+        "nodes after the failed one were reloaded"
     );
+
     for (node, before) in cluster.nodes().iter().zip(&before) {
         assert!(cluster.files(node, "moody").is_empty());
         assert!(!cluster.directive(node).contains("moody"));
@@ -102,66 +122,72 @@ fn a_failed_node_rolls_the_rollout_back_or_pauses_it() {
             assert_eq!(&cluster.footprint(node), before);
         }
     }
-    let view = cluster.newest_operation();
-    assert_eq!(
-        (&view["phase"], &view["policy"]["bake_ms"]),
-        (&"Failed".into(), &2000.into())
-    );
-    let steps = view["steps"].as_array().unwrap();
+    let operation = cluster.newest_operation();
+    assert_eq!(operation["phase"], "Failed");
+    assert_eq!(operation["policy"]["bake_ms"], 2000);
+
+    // The second wave began only after the first had baked.
+    let steps = operation["steps"].as_array().unwrap();
     let wave = |n: u64| {
         steps
             .iter()
             .find(|s| s["name"] == "enable" && s["wave"] == n)
             .unwrap()
     };
-    let settled = moment(&wave(1)["nodes"][0]["finished_at"]);
-    let baked = moment(&wave(2)["started_at"]).duration_since(settled);
-    assert!(baked.as_millis() >= 2_000, "{baked}");
+    let canary_end = parse_time(&wave(1)["nodes"][0]["finished_at"]);
+    let bake_time = parse_time(&wave(2)["started_at"]).duration_since(canary_end);
+    assert!(bake_time.as_millis() >= 2_000, "{bake_time}");
+}
 
-    // With `--on-failure pause` the operation waits until a person repairs the cause.
-    let before = hups();
-    let id = begin(
-        &cluster,
-        &plugins::poisonable(&root, "moody", "1.0.1"),
-        &[&rollout[..6], &["--on-failure", "pause"]].concat(),
+/// With `--on-failure pause` the operation waits until a person repairs the cause.
+fn assert_failure_pauses_until_retry(cluster: &Cluster, poison_file: &Path) {
+    let before = reload_counts(cluster);
+    let id = start_install(
+        cluster,
+        &plugins::poisonable(cluster.temp(), "moody", "1.0.1"),
+        &[&WAVES[..], &["--on-failure", "pause"]].concat(),
     );
-    let view = cluster.waits_for(&id, "FAILURE_PAUSED");
-    assert_eq!(view["phase"], "Paused");
+    let operation = cluster.waits_for(&id, "FAILURE_PAUSED");
+    assert_eq!(operation["phase"], "Paused");
     assert!(
-        view.to_string().contains("this node is poisoned"),
-        "{view:#}"
+        operation.to_string().contains("this node is poisoned"),
+        "{operation:#}"
     );
-    assert_eq!(loaded(&cluster, "moody"), 4);
-    refused(&step_in(&cluster, &["resume", &id]), "FAILED_NODES");
-    refused(&step_in(&cluster, &["promote", &id]), "NOTHING_TO_PROMOTE");
-    std::fs::remove_file(poisoned).unwrap();
-    let ran = step_in(&cluster, &["retry", &id, "--failed-only", "-m", "mended"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(count_nodes_with(cluster, "moody"), 4);
+    assert_conflict(&kctl_operation(cluster, &["resume", &id]), "FAILED_NODES");
+    assert_conflict(
+        &kctl_operation(cluster, &["promote", &id]),
+        "NOTHING_TO_PROMOTE",
+    );
+
+    std::fs::remove_file(poison_file).unwrap();
+    kctl_operation(cluster, &["retry", &id, "--failed-only", "-m", "mended"]).ok();
     assert_eq!(
         cluster.loaded_on("moody"),
         vec![Some("1.0.1".to_owned()); 8]
     );
-    let more: Vec<_> = hups()
-        .iter()
-        .zip(&before)
-        .map(|(now, then)| now - then)
-        .collect();
-    assert!(
-        more.iter()
-            .enumerate()
-            .all(|(n, more)| n == 4 || *more == 1),
-        "{more:?}"
-    );
-    let ran = step_in(&cluster, &["logs", &id]);
-    for told in [
+
+    // The retry reloaded only the failed node again.
+    for (node, reloads_before) in cluster.nodes().iter().zip(&before) {
+        if node["id"] != "kong-5" {
+            assert_eq!(cluster.hups(node), reloads_before + 1, "{node}");
+        }
+    }
+
+    let output = kctl_operation(cluster, &["logs", &id]);
+    for expected_text in [
         "this node is poisoned",
         "hold",
         "retry",
         "mended",
         "Succeeded",
     ] {
-        assert!(ran.out.contains(told), "{told}: {ran:?}");
+        assert!(
+            output.out.contains(expected_text),
+            "{expected_text}: {output:?}"
+        );
     }
+
     let lines = cluster.json(&["operation", "logs", &id, "--node", "kong-5"]);
     assert!(
         lines
@@ -171,108 +197,137 @@ fn a_failed_node_rolls_the_rollout_back_or_pauses_it() {
             .all(|l| l["node"] == "kong-5"),
         "{lines:#}"
     );
-    refused(&step_in(&cluster, &["abort", &id]), "OPERATION_ENDED");
+    assert_conflict(&kctl_operation(cluster, &["abort", &id]), "OPERATION_ENDED");
 }
 
 #[test]
 fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
+    promote_a_paused_canary(&cluster);
+    pause_and_resume_a_bake(&cluster);
+    abort_during_a_bake(&cluster);
+    excuse_a_node_from_an_upgrade(&cluster);
+    excuse_a_node_from_a_removal(&cluster);
+}
 
-    // A canary that waits for approval; the request to promote can be repeated.
-    let id = begin(
-        &cluster,
-        &plugins::good(&root, "calm", "1.0.0"),
+/// The canary waits for approval. The request to promote it can be repeated.
+fn promote_a_paused_canary(cluster: &Cluster) {
+    let id = start_install(
+        cluster,
+        &plugins::good(cluster.temp(), "calm", "1.0.0"),
         &["--canary", "1", "--pause-after", "canary"],
     );
-    let view = cluster.waits_for(&id, "CANARY_PAUSED");
+    let operation = cluster.waits_for(&id, "CANARY_PAUSED");
     assert!(
-        view.to_string()
+        operation
+            .to_string()
             .contains(&format!("kctl operation promote {id}")),
-        "{view:#}"
+        "{operation:#}"
     );
-    assert_eq!(
-        (
-            loaded(&cluster, "calm"),
-            cluster.hups(&cluster.node("kong-2"))
-        ),
-        (1, 0)
+    assert_eq!(count_nodes_with(cluster, "calm"), 1);
+    assert_eq!(cluster.hups(&cluster.node("kong-2")), 0);
+    assert_conflict(
+        &kctl_operation(cluster, &["pause", &id]),
+        "OPERATION_PAUSED",
     );
-    refused(&step_in(&cluster, &["pause", &id]), "OPERATION_PAUSED");
-    let tried = cluster.json(&["operation", "promote", &id, "--dry-run"]);
-    assert_eq!(tried["phase"], "Progressing");
+
+    let plan = cluster.json(&["operation", "promote", &id, "--dry-run"]);
+    assert_eq!(plan["phase"], "Progressing");
     assert_eq!(
         cluster.operation(&id)["phase"],
         "Paused",
         "a dry run must not change the operation"
     );
-    let same = "0192f000-0000-7000-8000-000000000001";
+
+    let request_id = "0192f000-0000-7000-8000-000000000001";
     for _ in 0..2 {
-        let ran = step_in(&cluster, &["promote", &id, "--request-id", same]);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        kctl_operation(cluster, &["promote", &id, "--request-id", request_id]).ok();
     }
-    assert_eq!(loaded(&cluster, "calm"), 3);
-    refused(
-        &step_in(&cluster, &["pause", &id, "--request-id", same]),
+    assert_eq!(count_nodes_with(cluster, "calm"), 3);
+    assert_conflict(
+        &kctl_operation(cluster, &["pause", &id, "--request-id", request_id]),
         "REQUEST_ID_REUSED",
     );
+}
 
-    // Paused while it bakes, resumed, and promoted.
-    let slow = ["--canary", "1", "--bake", "10m"];
-    let id = begin(&cluster, &plugins::good(&root, "calm", "1.1.0"), &slow);
-    cluster.waits_for(&id, "BAKING");
-    assert_eq!(step_in(&cluster, &["pause", &id, "-m", "lunch"]).code, 0);
-    let view = cluster.waits_for(&id, "PAUSED");
-    assert!(view.to_string().contains("lunch"), "{view:#}");
-    assert!(view["phase"] == "Paused", "{view:#}");
-    assert_eq!(step_in(&cluster, &["resume", &id, "--detach"]).code, 0);
-    refused(&step_in(&cluster, &["resume", &id]), "OPERATION_NOT_PAUSED");
-    cluster.waits_for(&id, "BAKING");
-    assert_eq!(step_in(&cluster, &["promote", &id]).code, 0);
-    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
-
-    // An operation that is aborted while it bakes restores the former release.
-    let id = begin(&cluster, &plugins::good(&root, "calm", "1.2.0"), &slow);
-    cluster.waits_for(&id, "BAKING");
-    let ran = step_in(&cluster, &["abort", &id, "-m", "not today"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let view = cluster.operation(&id);
-    assert_eq!(
-        (&view["phase"], &view["error"]["code"]),
-        (&"Aborted".into(), &"ABORTED".into())
+fn pause_and_resume_a_bake(cluster: &Cluster) {
+    let id = start_install(
+        cluster,
+        &plugins::good(cluster.temp(), "calm", "1.1.0"),
+        &LONG_BAKE,
     );
-    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
+    cluster.waits_for(&id, "BAKING");
+    kctl_operation(cluster, &["pause", &id, "-m", "lunch"]).ok();
+    let operation = cluster.waits_for(&id, "PAUSED");
+    assert!(operation.to_string().contains("lunch"), "{operation:#}");
+    assert_eq!(operation["phase"], "Paused", "{operation:#}");
 
-    // Excuse a node that is away: the others get the release, the exit code is 3, and the node follows when it is back.
-    let agent = cluster.node("kong-2")["agent_pid"].clone();
-    hold(&agent);
-    let id = begin(&cluster, &plugins::good(&root, "calm", "1.3.0"), &[]);
+    kctl_operation(cluster, &["resume", &id, "--detach"]).ok();
+    assert_conflict(
+        &kctl_operation(cluster, &["resume", &id]),
+        "OPERATION_NOT_PAUSED",
+    );
+    cluster.waits_for(&id, "BAKING");
+    kctl_operation(cluster, &["promote", &id]).ok();
+    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
+}
+
+/// The abort restores the former release.
+fn abort_during_a_bake(cluster: &Cluster) {
+    let id = start_install(
+        cluster,
+        &plugins::good(cluster.temp(), "calm", "1.2.0"),
+        &LONG_BAKE,
+    );
+    cluster.waits_for(&id, "BAKING");
+    kctl_operation(cluster, &["abort", &id, "-m", "not today"]).ok();
+    let operation = cluster.operation(&id);
+    assert_eq!(operation["phase"], "Aborted");
+    assert_eq!(operation["error"]["code"], "ABORTED");
+    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
+}
+
+/// The other nodes get the release, the result is partial, and the node follows when it is back.
+fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
+    let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
+    hold(&agent_pid);
+    let id = start_install(
+        cluster,
+        &plugins::good(cluster.temp(), "calm", "1.3.0"),
+        &[],
+    );
     cluster.waits_for(&id, "AGENT_UNREACHABLE");
-    let ran = step_in(&cluster, &["excuse", &id, "--node", "kong-2"]);
-    assert!(ran.code == 1, "{ran:?}");
-    assert!(ran.err.contains("INVALID_REASON"), "{ran:?}");
-    let ran = step_in(
-        &cluster,
+    let output = kctl_operation(cluster, &["excuse", &id, "--node", "kong-2"]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("INVALID_REASON"), "{output:?}");
+
+    kctl_operation(
+        cluster,
         &["excuse", &id, "--node", "kong-2", "-m", "in repair"],
+    )
+    .ok();
+    let output = kctl_operation(cluster, &["status", &id, "-w"]);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(
+        output.err.contains("excused kong-2: in repair"),
+        "{output:?}"
     );
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let ran = step_in(&cluster, &["status", &id, "-w"]);
-    assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(ran.err.contains("excused kong-2: in repair"), "{ran:?}");
-    assert!(ran.err.contains("partial"), "{ran:?}");
-    let view = cluster.operation(&id);
-    assert_eq!(
-        (&view["phase"], &view["partial"]),
-        (&"Succeeded".into(), &true.into())
-    );
-    signal(&agent, "CONT");
+    assert!(output.err.contains("partial"), "{output:?}");
+
+    let operation = cluster.operation(&id);
+    assert_eq!(operation["phase"], "Succeeded");
+    assert_eq!(operation["partial"], true);
+    signal(&agent_pid, "CONT");
     until("the excused node to follow", || {
         (cluster.loaded_on("calm") == vec![Some("1.3.0".to_owned()); 3]).then_some(())
     });
+}
 
-    // A removal is completed later on an excused node.
-    hold(&agent);
-    let words = [
+/// The excused node completes the removal when it is back.
+fn excuse_a_node_from_a_removal(cluster: &Cluster) {
+    let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
+    hold(&agent_pid);
+    let args = [
         "plugin",
         "remove",
         "calm",
@@ -282,39 +337,41 @@ fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
         "--pause-after",
         "canary",
     ];
-    let ran = cluster.kctl(&words);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let id = ran.out.trim().to_owned();
+    let id = cluster.kctl(&args).ok().trim().to_owned();
     cluster.waits_for(&id, "CANARY_PAUSED");
-    assert_eq!(step_in(&cluster, &["promote", &id, "--detach"]).code, 0);
+    kctl_operation(cluster, &["promote", &id, "--detach"]).ok();
     cluster.waits_for(&id, "AGENT_UNREACHABLE");
-    assert_eq!(
-        step_in(&cluster, &["excuse", &id, "--node", "kong-2", "-m", "gone"]).code,
-        0
-    );
+    kctl_operation(cluster, &["excuse", &id, "--node", "kong-2", "-m", "gone"]).ok();
     assert_eq!(cluster.wait_ended(&id)["partial"], true);
-    assert_eq!(loaded(&cluster, "calm"), 1);
+    assert_eq!(count_nodes_with(cluster, "calm"), 1);
+
     // Meanwhile the plugin is configured through the node that still has it. kctl reports this until the entity is
     // deleted.
-    let told = || {
+    let is_entity_reported = || {
         let nodes = cluster.json(&["node", "list"]).to_string();
         assert!(nodes.contains("LEFT_OVER"), "{nodes}");
         nodes.contains("REFERENCED_AFTER_REMOVAL")
     };
-    assert!(!told());
+    assert!(!is_entity_reported());
+
     let plugins = format!(
         "{}/plugins",
         cluster.node("kong-2")["admin"].as_str().unwrap()
     );
     let (code, entity) = request(Method::POST, &plugins, Some(json!({"name": "calm"}))).unwrap();
     assert_eq!(code, 201, "{entity}");
-    until("the entity to be reported", || told().then_some(()));
+    until("the entity to be reported", || {
+        is_entity_reported().then_some(())
+    });
     let entity = format!("{plugins}/{}", entity["id"].as_str().unwrap());
     assert_eq!(request(Method::DELETE, &entity, None).unwrap().0, 204);
-    until("the report to end", || (!told()).then_some(()));
-    signal(&agent, "CONT");
+    until("the report to end", || {
+        (!is_entity_reported()).then_some(())
+    });
+    signal(&agent_pid, "CONT");
     until("the excused node to remove the plugin", || {
         let node = cluster.node("kong-2");
-        (loaded(&cluster, "calm") == 0 && cluster.files(&node, "calm").is_empty()).then_some(())
+        (count_nodes_with(cluster, "calm") == 0 && cluster.files(&node, "calm").is_empty())
+            .then_some(())
     });
 }

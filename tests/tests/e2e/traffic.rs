@@ -1,4 +1,7 @@
-//! A change is taken back if clients are served worse than before.
+//! The checks on traffic: kctl rolls a change back if it harms clients (I22, docs/traffic.md).
+//!
+//! The tests put the plugin `moody` on the route `/r`, send requests to it, and install releases
+//! whose handlers misbehave.
 
 mod client_text;
 mod database_outage;
@@ -16,6 +19,7 @@ use serde_json::Value;
 
 const PLUGIN: &str = "moody";
 
+/// Installs a release of the plugin whose handler contains `code`.
 fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
     let path = plugins::with_code(cluster.temp(), PLUGIN, version, code);
     cluster.kctl(
@@ -28,11 +32,11 @@ fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> Kctl
 }
 
 /// A handler's access phase with this body.
-fn access(body: &str) -> String {
+fn access_phase(body: &str) -> String {
     format!("function Handler:access(conf) {body} end")
 }
 
-fn hups(cluster: &Cluster) -> Vec<usize> {
+fn reload_counts(cluster: &Cluster) -> Vec<usize> {
     cluster
         .nodes()
         .iter()
@@ -41,7 +45,7 @@ fn hups(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// The entry of `kctl status` with this code.
-fn problem(cluster: &Cluster, code: &str) -> Option<Value> {
+fn find_problem(cluster: &Cluster, code: &str) -> Option<Value> {
     let status = cluster.json(&["status"]);
     status["attention"]
         .as_array()?
@@ -51,29 +55,29 @@ fn problem(cluster: &Cluster, code: &str) -> Option<Value> {
 }
 
 /// A cluster with release 1.0.0 of the plugin on a route whose upstream answers.
-struct Shop {
+struct LiveRoute {
     cluster: Cluster,
     upstream: WebServer,
 }
 
-impl Shop {
-    fn open(nodes: usize, code: &str) -> Self {
-        Self::on(Cluster::start_with(1, nodes, &["--no-restart"]), code)
+impl LiveRoute {
+    fn start(nodes: usize, code: &str) -> Self {
+        Self::on_cluster(Cluster::start_with(1, nodes, &["--no-restart"]), code)
     }
 
-    fn on(cluster: Cluster, code: &str) -> Self {
+    fn on_cluster(cluster: Cluster, code: &str) -> Self {
         install(&cluster, "1.0.0", code, &[]).ok();
-        let shop = Self {
+        let route = Self {
             upstream: WebServer::start(cluster.temp(), None),
             cluster,
         };
-        shop.upstream_answers(200);
-        use_on_route_to(&shop.cluster, PLUGIN, &shop.upstream.url);
-        until_served(&shop.cluster.nodes(), Some("1.0.0"));
-        shop
+        route.set_upstream_status(200);
+        use_on_route_to(&route.cluster, PLUGIN, &route.upstream.url);
+        until_served(&route.cluster.nodes(), Some("1.0.0"));
+        route
     }
 
-    fn upstream_answers(&self, status: u16) {
+    fn set_upstream_status(&self, status: u16) {
         self.upstream.fail(
             "",
             &format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"),
@@ -81,8 +85,8 @@ impl Shop {
     }
 }
 
-/// Sends traffic, and waits until the nodes have a past to compare with.
-fn clients(nodes: &[Value]) -> Clients {
+/// Starts clients, and waits for enough requests to give kctl a baseline.
+fn start_clients(nodes: &[Value]) -> Clients {
     let clients = Clients::of(nodes);
     until("the first requests", || {
         (clients.fewest_requests() >= 100).then_some(())
@@ -91,10 +95,10 @@ fn clients(nodes: &[Value]) -> Clients {
 }
 
 fn until_all_answer(nodes: &[Value], status: u16) {
-    let answers = |node: &Value| {
-        get(&format!("{}/r", text(node, "proxy"))).is_ok_and(|(got, _)| got == status)
+    let has_status = |node: &Value| {
+        get(&format!("{}/r", text(node, "proxy"))).is_ok_and(|(actual, _)| actual == status)
     };
     until(&format!("every node to answer with {status}"), || {
-        nodes.iter().all(answers).then_some(())
+        nodes.iter().all(has_status).then_some(())
     });
 }

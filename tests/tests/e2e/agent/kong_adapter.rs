@@ -1,5 +1,12 @@
 //! The agent's adapter to Kong: edits, preflights, reloads, verification and rollbacks on a running Kong, checked from
 //! outside.
+//!
+//! Each test starts one Kong (`node`) and calls the adapter (`kong`) directly:
+//!
+//! - `preflight` tests a list of plugins without touching the running Kong.
+//! - `enact` changes the running Kong from one list to another, and rolls back if that fails.
+//! - `proven` checks that Kong's workers run a list.
+//! - `observe` returns what the agent would report about Kong.
 
 mod broken_plugins;
 mod configs;
@@ -15,7 +22,19 @@ mod scratch;
 mod templates;
 mod versions;
 
-use kctl_node_agent::gateway::ConfigChecks;
+use kctl_node_agent::gateway::kong::Kong;
+use kctl_node_agent::gateway::{Changes as _, ConfigChecks, Preflight, WantedPlugins};
+use kctl_shared::spec::Failure;
+
+/// Runs the preflight in which Kong only parses its configuration and loads the plugins.
+async fn parse_preflight(kong: &Kong, wanted: &WantedPlugins) -> Result<(), Failure> {
+    kong.preflight(wanted, Preflight::Parse, NO_CONFIGS).await
+}
+
+/// Runs the preflight that starts a scratch Kong: a second Kong in a temporary prefix.
+async fn boot_preflight(kong: &Kong, wanted: &WantedPlugins) -> Result<(), Failure> {
+    kong.preflight(wanted, Preflight::Boot, NO_CONFIGS).await
+}
 
 /// For a preflight that checks no configurations.
 const NO_CONFIGS: &ConfigChecks = &ConfigChecks::new();

@@ -6,44 +6,36 @@ use std::fs;
 use std::path::PathBuf;
 
 use kctl_node_agent::reconcile::AgentPolicy;
-use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 
-use crate::fixtures::agent::{self, GIVEN_UP, Job};
+use crate::fixtures::agent::{self, AgentDir, CONVERGED, GAVE_UP};
 use crate::fixtures::node::Node;
 
-struct World {
+/// A running Kong, and the spec that its next agent gets.
+struct AgentFixture {
     node: Node,
-    job: Job,
+    dir: AgentDir,
     spec: NodeSpec,
 }
 
-impl World {
+impl AgentFixture {
     fn new() -> Self {
         let node = Node::started("plugins = bundled\n");
-        let job = Job {
-            root: node.temp.path().to_owned(),
-        };
-        fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
-        fs::create_dir(job.path("artifacts")).unwrap();
+        let dir = AgentDir::create(&node);
         let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
-        Self { node, job, spec }
+        Self { node, dir, spec }
     }
 
-    fn release(&self, sources: &std::path::Path) -> ReleaseRef {
-        let package = load(sources, &LoadOptions::default(), &NoEvaluator).unwrap();
-        let digest = package.digest();
-        fs::write(
-            self.job.path("artifacts").join(digest.hex()),
-            package.to_artifact(),
-        )
-        .unwrap();
-        ReleaseRef::new(package.version.clone(), digest)
+    /// Publishes version 1.0.0 of a working plugin.
+    fn publish_good(&self, name: &str) -> ReleaseRef {
+        self.dir
+            .publish(&plugins::good(&self.dir.path("sources"), name, "1.0.0"))
     }
 
-    fn want(&mut self, name: &str, release: &ReleaseRef) {
+    /// Adds the release to the spec, as staged and enabled.
+    fn request(&mut self, name: &str, release: &ReleaseRef) {
         self.spec.generation += 1;
         let grant = Grant {
             index: self.spec.generation,
@@ -62,25 +54,19 @@ impl World {
             .insert(PluginName::parse(name).unwrap(), plugin);
     }
 
-    async fn settle(&self, policy: AgentPolicy) -> i32 {
-        fs::write(
-            self.job.path("spec.json"),
-            serde_json::to_vec(&self.spec).unwrap(),
-        )
-        .unwrap();
-        agent::run(&self.job, policy).await
+    /// Runs an agent until the node matches the spec or a plugin fails. Returns its exit code.
+    async fn run_agent(&self, policy: AgentPolicy) -> i32 {
+        self.dir.write_spec(&self.spec);
+        agent::run(&self.dir, policy).await
     }
 
-    fn hups(&self) -> usize {
-        let log = fs::read_to_string(self.node.prefix().join("logs/error.log")).unwrap();
-        log.lines()
-            .filter(|line| line.contains("(SIGHUP) received"))
-            .count()
+    async fn converge(&self) {
+        assert_eq!(self.run_agent(AgentPolicy::default()).await, CONVERGED);
     }
 
-    fn handler(&self, name: &str, release: &ReleaseRef) -> PathBuf {
+    fn handler_file(&self, name: &str, release: &ReleaseRef) -> PathBuf {
         let slot = self
-            .job
+            .dir
             .lua_dir()
             .join("store")
             .join(name)
@@ -91,96 +77,100 @@ impl World {
 
 #[tokio::test]
 async fn plugins_that_wait_for_a_reload_share_one() {
-    let mut world = World::new();
+    let mut fixture = AgentFixture::new();
     for name in ["alpha", "beta", "gamma"] {
-        let release = world.release(&plugins::good(&world.job.path("sources"), name, "1.0.0"));
-        world.want(name, &release);
+        let release = fixture.publish_good(name);
+        fixture.request(name, &release);
     }
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    assert_eq!(world.hups(), 1);
-    assert!(
-        ["alpha", "beta", "gamma"]
-            .iter()
-            .all(|name| world.node.loaded(name).is_some())
-    );
+    fixture.converge().await;
+    assert_eq!(fixture.node.reload_count(), 1);
+    for name in ["alpha", "beta", "gamma"] {
+        assert!(fixture.node.loaded(name).is_some(), "{name}");
+    }
 }
 
 #[tokio::test]
 async fn a_failed_shared_reload_blames_the_right_plugin() {
-    let mut world = World::new();
-    let ready = world.node.ready();
-    let good = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
-    let bad = world.release(&plugins::broken_init_worker(
-        &world.job.path("sources"),
+    let mut fixture = AgentFixture::new();
+    let ready = fixture.node.ready();
+    let good = fixture.publish_good("alpha");
+    let bad = fixture.dir.publish(&plugins::broken_init_worker(
+        &fixture.dir.path("sources"),
         "beta",
         "1.0.0",
     ));
-    world.want("alpha", &good);
-    world.want("beta", &bad);
-    assert_eq!(world.settle(AgentPolicy::default()).await, GIVEN_UP);
-    assert_eq!(world.node.loaded("beta"), None);
-    world
+    fixture.request("alpha", &good);
+    fixture.request("beta", &bad);
+    assert_eq!(fixture.run_agent(AgentPolicy::default()).await, GAVE_UP);
+    assert_eq!(fixture.node.loaded("beta"), None);
+
+    // The working plugin was not blamed, so it loads without a new grant.
+    fixture
         .spec
         .plugins
         .remove(&PluginName::parse("beta").unwrap());
-    world.spec.generation += 1;
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
-    assert_eq!(world.node.ready(), ready);
+    fixture.spec.generation += 1;
+    fixture.converge().await;
+    assert_eq!(fixture.node.loaded("alpha").as_deref(), Some("1.0.0"));
+    assert_eq!(fixture.node.ready(), ready);
 }
 
 #[tokio::test]
 async fn drift_is_repaired_without_needless_reloads() {
-    let mut world = World::new();
-    let release = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
-    world.want("alpha", &release);
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    let conf = world.node.read_conf();
-    let hups = world.hups();
+    let mut fixture = AgentFixture::new();
+    let release = fixture.publish_good("alpha");
+    fixture.request("alpha", &release);
+    fixture.converge().await;
+    let conf = fixture.node.read_conf();
+    let reloads = fixture.node.reload_count();
 
     // `plugins` was edited, but Kong still runs the right plugins: no reload.
-    world.node.write_conf(&conf.replace(",alpha", ""));
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    assert_eq!((world.node.read_conf(), world.hups()), (conf.clone(), hups));
+    fixture.node.write_conf(&conf.replace(",alpha", ""));
+    fixture.converge().await;
+    assert_eq!(fixture.node.read_conf(), conf);
+    assert_eq!(fixture.node.reload_count(), reloads);
 
     // Files were changed, and Kong may have loaded them meanwhile: one reload.
-    let handler = world.handler("alpha", &release);
-    let text = fs::read_to_string(&handler).unwrap();
-    fs::write(&handler, text.replace("1.0.0", "6.6.6")).unwrap();
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
+    let handler_file = fixture.handler_file("alpha", &release);
+    let text = fs::read_to_string(&handler_file).unwrap();
+    fs::write(&handler_file, text.replace("1.0.0", "6.6.6")).unwrap();
+    fixture.converge().await;
     assert_eq!(
-        fs::read_to_string(world.handler("alpha", &release)).unwrap(),
+        fs::read_to_string(fixture.handler_file("alpha", &release)).unwrap(),
         text
     );
-    assert_eq!(world.hups(), hups + 1);
-    assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
+    assert_eq!(fixture.node.reload_count(), reloads + 1);
+    assert_eq!(fixture.node.loaded("alpha").as_deref(), Some("1.0.0"));
 }
 
 #[tokio::test]
 async fn drift_is_only_reported_if_healing_is_off() {
-    let mut world = World::new();
-    let release = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
-    world.want("alpha", &release);
-    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
-    let edited = world.node.read_conf().replace(",alpha", "");
-    world.node.write_conf(&edited);
-    let handler = world.handler("alpha", &release);
-    fs::write(&handler, "return {}").unwrap();
-    let hups = world.hups();
-    assert_eq!(
-        world
-            .settle(AgentPolicy {
-                heal: false,
-                ..AgentPolicy::default()
-            })
-            .await,
-        0
+    let mut fixture = AgentFixture::new();
+    let release = fixture.publish_good("alpha");
+    fixture.request("alpha", &release);
+    fixture.converge().await;
+    let edited_conf = fixture.node.read_conf().replace(",alpha", "");
+    fixture.node.write_conf(&edited_conf);
+    let handler_file = fixture.handler_file("alpha", &release);
+    fs::write(&handler_file, "return {}").unwrap();
+    let reloads = fixture.node.reload_count();
+    let no_healing = AgentPolicy {
+        heal: false,
+        ..AgentPolicy::default()
+    };
+    assert_eq!(fixture.run_agent(no_healing).await, CONVERGED);
+    assert_eq!(fixture.node.read_conf(), edited_conf);
+    assert_eq!(fs::read_to_string(&handler_file).unwrap(), "return {}");
+    assert_eq!(fixture.node.reload_count(), reloads);
+
+    let conditions: Vec<String> =
+        serde_json::from_slice(&fs::read(fixture.dir.path("conditions.json")).unwrap()).unwrap();
+    assert!(
+        conditions.contains(&"DRIFT_CONF".to_owned()),
+        "{conditions:?}"
     );
-    assert_eq!(world.node.read_conf(), edited);
-    assert_eq!(fs::read_to_string(&handler).unwrap(), "return {}");
-    assert_eq!(world.hups(), hups);
-    let said: Vec<String> =
-        serde_json::from_slice(&fs::read(world.job.path("conditions.json")).unwrap()).unwrap();
-    assert!(said.contains(&"DRIFT_CONF".to_owned()), "{said:?}");
-    assert!(said.contains(&"DRIFT_FILES".to_owned()), "{said:?}");
+    assert!(
+        conditions.contains(&"DRIFT_FILES".to_owned()),
+        "{conditions:?}"
+    );
 }

@@ -1,13 +1,17 @@
-//! `kctl conf`: its edits, and the files and values that it rejects without a change.
+//! `kctl conf`, which edits the plugin list of a kong.conf offline: its edits, and the files and
+//! values that it rejects without a change.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 
-fn kctl(args: &[&str], conf: &Path) -> KctlOutput {
+use crate::fixtures::exit_code;
+
+fn kctl_conf(args: &[&str], conf: &Path) -> KctlOutput {
     let conf = ["--conf", conf.to_str().unwrap()];
     Command::new(kctl_binary())
         .arg("conf")
@@ -18,29 +22,31 @@ fn kctl(args: &[&str], conf: &Path) -> KctlOutput {
         .into()
 }
 
-/// The files in a directory, with their modes and contents.
-fn state(dir: &Path) -> Vec<(String, u32, Option<Vec<u8>>)> {
-    let mut found: Vec<_> = fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| {
-            let path = entry.unwrap().path();
-            let metadata = fs::symlink_metadata(&path).unwrap();
-            let small = metadata.is_file() && metadata.len() < 1 << 20;
-            let text = small.then(|| fs::read(&path).unwrap());
-            (
-                path.display().to_string(),
-                metadata.permissions().mode(),
-                text,
-            )
-        })
-        .collect();
-    found.sort();
-    found
+#[derive(Debug, PartialEq)]
+struct FileState {
+    mode: u32,
+    /// `None` for special files and very large ones.
+    content: Option<Vec<u8>>,
+}
+
+fn snapshot_dir(dir: &Path) -> BTreeMap<PathBuf, FileState> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let metadata = fs::symlink_metadata(&path).unwrap();
+        let is_small_file = metadata.is_file() && metadata.len() < 1 << 20;
+        let file = FileState {
+            mode: metadata.permissions().mode(),
+            content: is_small_file.then(|| fs::read(&path).unwrap()),
+        };
+        files.insert(path, file);
+    }
+    files
 }
 
 #[test]
 fn add_and_remove_change_only_the_plugin_list() {
-    for (name, version, text, with) in [
+    for (name, version, text, expected) in [
         (
             "kong.conf",
             "3.9.1",
@@ -82,33 +88,38 @@ fn add_and_remove_change_only_the_plugin_list() {
         let conf = dir.path().join(name);
         fs::write(&conf, text).unwrap();
         fs::set_permissions(&conf, fs::Permissions::from_mode(0o640)).unwrap();
-        let before = state(dir.path());
-        let dry = kctl(&["add", "hello", "--kong", version, "--dry-run"], &conf);
-        assert_eq!(dry.code, 0, "{version}: {dry:?}");
-        assert!(dry.out.contains("hello"), "{version}: {dry:?}");
-        assert_eq!(state(dir.path()), before, "{version}");
+        let before = snapshot_dir(dir.path());
+        let output = kctl_conf(&["add", "hello", "--kong", version, "--dry-run"], &conf);
+        assert_eq!(output.code, 0, "{version}: {output:?}");
+        assert!(output.out.contains("hello"), "{version}: {output:?}");
+        assert_eq!(snapshot_dir(dir.path()), before, "{version}");
 
-        let ran = kctl(&["add", "hello", "--kong", version], &conf);
+        let output = kctl_conf(&["add", "hello", "--kong", version], &conf);
+        assert_eq!(output.code, 0, "{version}: {output:?}");
         assert_eq!(
-            (ran.code, fs::read_to_string(&conf).unwrap().as_str()),
-            (0, with),
-            "{version}: {ran:?}"
+            fs::read_to_string(&conf).unwrap().as_str(),
+            expected,
+            "{version}: {output:?}"
         );
         assert_eq!(
             fs::metadata(&conf).unwrap().permissions().mode() & 0o777,
             0o640,
             "{version}"
         );
-        let got = kctl(&["get", "--kong", version, "-o", "json"], &conf);
-        let got: serde_json::Value = serde_json::from_str(&got.out).unwrap();
+
+        let report = kctl_conf(&["get", "--kong", version, "-o", "json"], &conf);
+        let report: serde_json::Value = serde_json::from_str(&report.out).unwrap();
         assert!(
-            got["plugins"].as_array().unwrap().contains(&"hello".into()),
-            "{version}: {got}"
+            report["plugins"]
+                .as_array()
+                .unwrap()
+                .contains(&"hello".into()),
+            "{version}: {report}"
         );
 
-        let ran = kctl(&["remove", "hello", "--kong", version], &conf);
-        assert_eq!(ran.code, 0, "{version}: {ran:?}");
-        assert_eq!(state(dir.path()), before, "{version}");
+        let output = kctl_conf(&["remove", "hello", "--kong", version], &conf);
+        assert_eq!(output.code, 0, "{version}: {output:?}");
+        assert_eq!(snapshot_dir(dir.path()), before, "{version}");
     }
 }
 
@@ -119,13 +130,14 @@ fn editing_a_symbolic_link_changes_its_target() {
     let link = dir.path().join("kong.conf");
     fs::write(&file, "plugins = bundled\n").unwrap();
     symlink(&file, &link).unwrap();
-    assert_eq!(kctl(&["add", "x"], &link).code, 0);
+    kctl_conf(&["add", "x"], &link).ok();
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
     assert_eq!(fs::read_to_string(&file).unwrap(), "plugins = bundled,x\n");
 }
 
 #[test]
 fn unusual_values_are_edited_correctly_or_rejected() {
+    // The original text, and either the code of the rejection or the text after adding `x`.
     for (text, code, expected) in [
         (
             "plugins = bundled\r\nb = 1\r\n",
@@ -167,16 +179,16 @@ fn unusual_values_are_edited_correctly_or_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let conf = dir.path().join("kong.conf");
         fs::write(&conf, text).unwrap();
-        let ran = kctl(&["add", "x"], &conf);
+        let output = kctl_conf(&["add", "x"], &conf);
         match code {
             None => assert_eq!(
-                (ran.code, fs::read_to_string(&conf).unwrap().as_str()),
+                (output.code, fs::read_to_string(&conf).unwrap().as_str()),
                 (0, expected),
-                "{text:?} {ran:?}"
+                "{text:?} {output:?}"
             ),
             Some(code) => {
-                assert_eq!(ran.code, 1, "{text:?} {ran:?}");
-                assert!(ran.err.contains(code), "{text:?} {ran:?}");
+                assert_eq!(output.code, exit_code::ERROR, "{text:?} {output:?}");
+                assert!(output.err.contains(code), "{text:?} {output:?}");
                 assert_eq!(fs::read_to_string(&conf).unwrap(), text);
             }
         }
@@ -206,55 +218,56 @@ fn unsuitable_files_and_names_are_rejected() {
             .unwrap()
             .success()
     );
-    let before = state(dir.path());
-    for (name, more, exit, code) in [
-        ("missing", &["x"][..], 1, "CONF_MISSING"),
-        ("dangling", &["x"], 1, "CONF_MISSING"),
-        ("directory", &["x"], 1, "CONF_NOT_A_FILE"),
-        ("fifo", &["x"], 1, "CONF_NOT_A_FILE"),
-        ("empty", &["x"], 1, "CONF_EMPTY"),
-        ("large", &["x"], 1, "CONF_TOO_LARGE"),
-        ("read-only", &["x"], 1, "CONF_READ_ONLY"),
-        ("kong.yml", &["x"], 64, "KONG_VERSION_NEEDED"),
+
+    let before = snapshot_dir(dir.path());
+    for (name, more, exit_status, code) in [
+        ("missing", &["x"][..], exit_code::ERROR, "CONF_MISSING"),
+        ("dangling", &["x"], exit_code::ERROR, "CONF_MISSING"),
+        ("directory", &["x"], exit_code::ERROR, "CONF_NOT_A_FILE"),
+        ("fifo", &["x"], exit_code::ERROR, "CONF_NOT_A_FILE"),
+        ("empty", &["x"], exit_code::ERROR, "CONF_EMPTY"),
+        ("large", &["x"], exit_code::ERROR, "CONF_TOO_LARGE"),
+        ("read-only", &["x"], exit_code::ERROR, "CONF_READ_ONLY"),
+        ("kong.yml", &["x"], exit_code::USAGE, "KONG_VERSION_NEEDED"),
         (
             "anchor.yml",
             &["x", "--kong", "0.8.3"],
-            1,
+            exit_code::ERROR,
             "CONF_YAML_UNSAFE",
         ),
         (
             "kong.conf",
             &["x", "--kong", "five"],
-            64,
+            exit_code::USAGE,
             "KONG_VERSION_UNKNOWN",
         ),
         (
             "kong.conf",
             &["x", "--kong", "7.0.0"],
-            64,
+            exit_code::USAGE,
             "KONG_VERSION_UNKNOWN",
         ),
-        ("kong.conf", &["../etc"], 1, "NAME_INVALID"),
-        ("kong.conf", &["a,b"], 1, "NAME_INVALID"),
-        ("kong.conf", &["a#b"], 1, "NAME_INVALID"),
-        ("kong.conf", &[""], 1, "NAME_INVALID"),
-        ("kong.conf", &["off"], 1, "NAME_RESERVED"),
+        ("kong.conf", &["../etc"], exit_code::ERROR, "NAME_INVALID"),
+        ("kong.conf", &["a,b"], exit_code::ERROR, "NAME_INVALID"),
+        ("kong.conf", &["a#b"], exit_code::ERROR, "NAME_INVALID"),
+        ("kong.conf", &[""], exit_code::ERROR, "NAME_INVALID"),
+        ("kong.conf", &["off"], exit_code::ERROR, "NAME_RESERVED"),
     ] {
-        let ran = kctl(&[&["add"], more].concat(), &path(name));
-        assert_eq!(ran.code, exit, "{name} {more:?}: {ran:?}");
-        assert!(ran.err.contains(code), "{name} {more:?}: {ran:?}");
-        assert_eq!(state(dir.path()), before, "{name} {more:?}");
+        let output = kctl_conf(&[&["add"], more].concat(), &path(name));
+        assert_eq!(output.code, exit_status, "{name} {more:?}: {output:?}");
+        assert!(output.err.contains(code), "{name} {more:?}: {output:?}");
+        assert_eq!(snapshot_dir(dir.path()), before, "{name} {more:?}");
     }
 }
 
 /// Runs `args` on a file with `text`. Returns the result, and whether the file stayed the same.
-fn on(name: &str, text: &[u8], args: &[&str]) -> (KctlOutput, bool) {
+fn run_on_text(name: &str, text: &[u8], args: &[&str]) -> (KctlOutput, bool) {
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join(name);
     fs::write(&conf, text).unwrap();
-    let ran = kctl(args, &conf);
-    let same = state(dir.path()).len() == 1 && fs::read(&conf).unwrap() == text;
-    (ran, same)
+    let output = kctl_conf(args, &conf);
+    let is_unchanged = snapshot_dir(dir.path()).len() == 1 && fs::read(&conf).unwrap() == text;
+    (output, is_unchanged)
 }
 
 #[test]
@@ -276,15 +289,15 @@ fn malformed_lists_are_rejected_with_the_corrected_line() {
             ["remove", "my-auth"],
             ["remove", "bundled"],
         ] {
-            let (ran, same) = on("kong.conf", text.as_bytes(), &args);
-            assert!(ran.code == 1, "{list} {args:?}: {ran:?}");
-            assert!(same, "{list} {args:?}: {ran:?}");
+            let (output, is_unchanged) = run_on_text("kong.conf", text.as_bytes(), &args);
+            assert_eq!(output.code, exit_code::ERROR, "{list} {args:?}: {output:?}");
+            assert!(is_unchanged, "{list} {args:?}: {output:?}");
             for part in [code, "line 2", "plugins = bundled,my-auth"] {
-                assert!(ran.err.contains(part), "{list} {args:?}: {ran:?}");
+                assert!(output.err.contains(part), "{list} {args:?}: {output:?}");
             }
         }
-        let (got, _) = on("kong.conf", text.as_bytes(), &["get"]);
-        assert!(got.code == 0, "{list}: {got:?}");
+        let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
+        assert_eq!(got.code, 0, "{list}: {got:?}");
         assert!(
             got.err.contains("plugins = bundled,my-auth"),
             "{list}: {got:?}"
@@ -298,15 +311,16 @@ fn files_that_are_no_kong_conf_are_rejected() {
         .as_bytes()
         .to_vec();
     let template = b"> if database == 'off' then\nlua_shared_dict x 1m;\n> end\n".to_vec();
-    let wide: Vec<u8> = "plugins = bundled\r\n"
+    let utf16: Vec<u8> = "plugins = bundled\r\n"
         .encode_utf16()
         .flat_map(u16::to_be_bytes)
         .collect();
-    let marked: Vec<u8> = "\u{feff}plugins = bundled\r\n"
+    let utf16_with_bom: Vec<u8> = "\u{feff}plugins = bundled\r\n"
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
-    for (name, text, code, next) in [
+
+    for (name, text, code, hint) in [
         (
             "nginx.conf",
             nginx,
@@ -321,24 +335,24 @@ fn files_that_are_no_kong_conf_are_rejected() {
         ),
         (
             "kong.conf",
-            wide,
+            utf16,
             "CONF_UTF16",
             "iconv -f UTF-16BE -t UTF-8",
         ),
         (
             "kong.conf",
-            marked,
+            utf16_with_bom,
             "CONF_UTF16",
             "iconv -f UTF-16 -t UTF-8",
         ),
     ] {
         for args in [&["get"][..], &["add", "audit"], &["remove", "audit"]] {
-            let (ran, same) = on(name, &text, args);
-            assert!(ran.code == 1, "{name} {args:?}: {ran:?}");
-            assert!(same, "{name} {args:?}: {ran:?}");
-            assert!(ran.out.is_empty(), "{name} {args:?}: {ran:?}");
-            assert!(ran.err.contains(code), "{name} {args:?}: {ran:?}");
-            assert!(ran.err.contains(next), "{name} {args:?}: {ran:?}");
+            let (output, is_unchanged) = run_on_text(name, &text, args);
+            assert_eq!(output.code, exit_code::ERROR, "{name} {args:?}: {output:?}");
+            assert!(is_unchanged, "{name} {args:?}: {output:?}");
+            assert!(output.out.is_empty(), "{name} {args:?}: {output:?}");
+            assert!(output.err.contains(code), "{name} {args:?}: {output:?}");
+            assert!(output.err.contains(hint), "{name} {args:?}: {output:?}");
         }
     }
 }
@@ -350,60 +364,71 @@ fn lines_that_kong_ignores_are_named() {
         "plugins:\n  - bundled\n  - audit\n",
         "KONG_PLUGINS=bundled,audit\n",
     ] {
-        let (ran, same) = on("kong.conf", text.as_bytes(), &["add", "x"]);
-        assert!(ran.code == 1, "{text}: {ran:?}");
-        assert!(same, "{text}: {ran:?}");
-        assert!(ran.err.contains("line 1"), "{text}: {ran:?}");
+        let (output, is_unchanged) = run_on_text("kong.conf", text.as_bytes(), &["add", "x"]);
+        assert_eq!(output.code, exit_code::ERROR, "{text}: {output:?}");
+        assert!(is_unchanged, "{text}: {output:?}");
+        assert!(output.err.contains("line 1"), "{text}: {output:?}");
         assert!(
-            ran.err.contains("plugins = bundled,audit"),
-            "{text}: {ran:?}"
+            output.err.contains("plugins = bundled,audit"),
+            "{text}: {output:?}"
         );
-        let (got, _) = on("kong.conf", text.as_bytes(), &["get"]);
-        assert!(got.out == "bundled\n", "{text}: {got:?}");
+        let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
+        assert_eq!(got.out, "bundled\n", "{text}: {got:?}");
         assert!(got.err.contains("line 1"), "{text}: {got:?}");
     }
+
     // Ignored lines for other settings only cause warnings.
     let text = b"plugins = bundled\nlog_level: debug\npg_host = a\npg_host = b\n";
-    let (ran, same) = on("kong.conf", text, &["add", "x", "-o", "json"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(!same, "{ran:?}");
-    let edited: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
-    let warnings = edited["warnings"].as_array().unwrap();
-    assert_eq!(warnings.len(), 2, "{edited}");
-    assert!(ran.err.contains("line 2"), "{ran:?}");
-    assert!(ran.err.contains("lines 3, 4"), "{ran:?}");
+    let (output, is_unchanged) = run_on_text("kong.conf", text, &["add", "x", "-o", "json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(!is_unchanged, "{output:?}");
+    let report: serde_json::Value = serde_json::from_str(&output.out).unwrap();
+    let warnings = report["warnings"].as_array().unwrap();
+    assert_eq!(warnings.len(), 2, "{report}");
+    assert!(output.err.contains("line 2"), "{output:?}");
+    assert!(output.err.contains("lines 3, 4"), "{output:?}");
 }
 
 #[test]
 fn an_old_plugin_list_needs_the_kong_version() {
-    let old = b"custom_plugins = stamp\n";
+    let old_conf = b"custom_plugins = stamp\n";
     for args in [["add", "audit"], ["remove", "stamp"]] {
-        let (ran, same) = on("kong.conf", old, &args);
-        assert!(ran.code == 64, "{ran:?}");
-        assert!(same, "{ran:?}");
+        let (output, is_unchanged) = run_on_text("kong.conf", old_conf, &args);
+        assert_eq!(output.code, exit_code::USAGE, "{output:?}");
+        assert!(is_unchanged, "{output:?}");
         for part in ["KONG_VERSION_NEEDED", "--kong", "plugins = bundled,stamp"] {
-            assert!(ran.err.contains(part), "{ran:?}");
+            assert!(output.err.contains(part), "{output:?}");
         }
     }
-    let (ran, _) = on("kong.conf", old, &["add", "audit", "--kong", "0.13.1"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.err.is_empty(), "{ran:?}");
-    assert!(ran.out.contains("custom_plugins = stamp,audit"), "{ran:?}");
-    let (ran, _) = on("kong.conf", old, &["add", "audit", "--kong", "3.4"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.err.contains("plugins = bundled,audit,stamp"), "{ran:?}");
+
+    let (output, _) = run_on_text("kong.conf", old_conf, &["add", "audit", "--kong", "0.13.1"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.is_empty(), "{output:?}");
+    assert!(
+        output.out.contains("custom_plugins = stamp,audit"),
+        "{output:?}"
+    );
+
+    let (output, _) = run_on_text("kong.conf", old_conf, &["add", "audit", "--kong", "3.4"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.err.contains("plugins = bundled,audit,stamp"),
+        "{output:?}"
+    );
+
     // An old key beside the new one does no harm.
-    let (ran, _) = on(
+    let (output, _) = run_on_text(
         "kong.conf",
         b"plugins = bundled,stamp\ncustom_plugins = stamp\n",
         &["add", "audit"],
     );
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.err.is_empty(), "{ran:?}");
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.is_empty(), "{output:?}");
 }
 
 #[test]
 fn names_of_kongs_own_plugins_are_edited_too() {
+    // `None` expects a rejection.
     for (text, args, expected) in [
         (
             "plugins = key-auth,stamp\n",
@@ -448,11 +473,11 @@ fn names_of_kongs_own_plugins_are_edited_too() {
         let dir = tempfile::tempdir().unwrap();
         let conf = dir.path().join("kong.conf");
         fs::write(&conf, text).unwrap();
-        let ran = kctl(args, &conf);
+        let output = kctl_conf(args, &conf);
         assert_eq!(
-            ran.code,
+            output.code,
             i32::from(expected.is_none()),
-            "{text} {args:?}: {ran:?}"
+            "{text} {args:?}: {output:?}"
         );
         assert_eq!(
             fs::read_to_string(&conf).unwrap(),
@@ -460,13 +485,17 @@ fn names_of_kongs_own_plugins_are_edited_too() {
             "{args:?}"
         );
     }
-    let (ran, _) = on(
+
+    let (output, _) = run_on_text(
         "kong.conf",
         b"plugins = bundled,stamp\n",
         &["remove", "acl"],
     );
-    assert!(ran.err.contains("PLUGIN_IN_BUNDLED"), "{ran:?}");
-    assert!(ran.err.contains("plugins = acme,"), "{ran:?}");
-    let (ran, _) = on("kong.conf", b"plugins = bundled\n", &["add", "a,b"]);
-    assert!(ran.err.contains("kctl conf add a b --conf "), "{ran:?}");
+    assert!(output.err.contains("PLUGIN_IN_BUNDLED"), "{output:?}");
+    assert!(output.err.contains("plugins = acme,"), "{output:?}");
+    let (output, _) = run_on_text("kong.conf", b"plugins = bundled\n", &["add", "a,b"]);
+    assert!(
+        output.err.contains("kctl conf add a b --conf "),
+        "{output:?}"
+    );
 }

@@ -5,10 +5,11 @@ use std::process::Command;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::{plugins, until};
 
-use super::refused;
+use super::assert_error;
+use crate::fixtures::exit_code;
 
 /// What bash offers at the end of `line`, with the script of `kctl completion bash`.
-fn offered(config: &std::path::Path, line: &str) -> Vec<String> {
+fn complete_in_bash(config: &std::path::Path, line: &str) -> Vec<String> {
     let script = r#"source <(kctl completion bash)
         COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
         $(complete -p kctl | sed 's/.*-F \([^ ]*\).*/\1/') kctl "${COMP_WORDS[-1]}"
@@ -24,9 +25,11 @@ fn offered(config: &std::path::Path, line: &str) -> Vec<String> {
         .env("PATH", path)
         .env("KCTL_CONFIG", config);
 
-    let ran = KctlOutput::from(bash.output().unwrap());
-    assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{line}");
-    ran.out
+    let output = KctlOutput::from(bash.output().unwrap());
+    assert_eq!(output.code, 0, "{line}");
+    assert_eq!(output.err.as_str(), "", "{line}");
+    output
+        .out
         .split_whitespace()
         .filter(|word| !word.starts_with('-'))
         .map(str::to_owned)
@@ -37,20 +40,24 @@ fn offered(config: &std::path::Path, line: &str) -> Vec<String> {
 fn completion_is_silent_when_the_cluster_does_not_answer() {
     let temp = tempfile::tempdir().unwrap();
     let config = temp.path().join("config.toml");
-    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", mute.local_addr().unwrap());
+    // This socket accepts connections, but never answers.
+    let silent_server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", silent_server.local_addr().unwrap());
     std::fs::write(
         &config,
         format!("current = 'mute'\n[contexts.mute]\nendpoints = ['{endpoint}']\n"),
     )
     .unwrap();
 
-    assert_eq!(offered(&config, "kctl dash"), ["dashboard"]);
-    assert_eq!(offered(&config, "kctl context use "), ["mute"]);
-    assert_eq!(offered(&config, "kctl status --context m"), ["mute"]);
-    assert_eq!(offered(&config, "kctl node get "), [""; 0]);
+    assert_eq!(complete_in_bash(&config, "kctl dash"), ["dashboard"]);
+    assert_eq!(complete_in_bash(&config, "kctl context use "), ["mute"]);
     assert_eq!(
-        offered(&config, "kctl --context missing node get "),
+        complete_in_bash(&config, "kctl status --context m"),
+        ["mute"]
+    );
+    assert_eq!(complete_in_bash(&config, "kctl node get "), [""; 0]);
+    assert_eq!(
+        complete_in_bash(&config, "kctl --context missing node get "),
         [""; 0]
     );
 }
@@ -62,18 +69,20 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         "abcd1111-0000-4000-8000-000000000000",
         "abcd2222-0000-4000-8000-000000000000",
     ];
-    let install = |version: &str, more: &[&str]| {
+    let install = |version: &str, extra_args: &[&str]| {
         let path = plugins::good(cluster.temp(), "probe", version);
         cluster
             .kctl(
                 &[
                     &["plugin", "install", path.to_str().unwrap(), "--all-nodes"],
-                    more,
+                    extra_args,
                 ]
                 .concat(),
             )
             .ok();
     };
+
+    // Two operations whose ids share a prefix. The second one stays paused.
     install("1.0.0", &["--request-id", ids[0]]);
     install(
         "2.0.0",
@@ -91,6 +100,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         (cluster.operation(ids[1])["phase"] == "Paused").then_some(())
     });
 
+    // The shell completes the names of nodes, plugins, groups and operations.
     for (line, names) in [
         ("kctl node hold kong-1 ko", vec!["kong-1", "kong-2"]),
         ("kctl plugin remove ", vec!["probe"]),
@@ -99,51 +109,53 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         ("kctl operation logs ab", vec![ids[1], ids[0]]),
     ] {
         until(line, || {
-            (offered(&cluster.dir.join("kctl.toml"), line) == names).then_some(())
+            (complete_in_bash(&cluster.dir.join("kctl.toml"), line) == names).then_some(())
         });
     }
 
+    // A prefix of an id works if it is unambiguous.
     assert_eq!(cluster.operation("abcd1")["id"], ids[0]);
     let ambiguous = cluster.kctl(&["operation", "abort", "abcd"]);
-    refused(&ambiguous, 5, "ambiguous");
+    assert_error(&ambiguous, exit_code::NOT_FOUND, "ambiguous");
     assert!(
         ids.iter().all(|id| ambiguous.err.contains(id)),
         "{ambiguous:?}"
     );
-    refused(
+    assert_error(
         &cluster.kctl(&["operation", "abort", ""]),
-        5,
+        exit_code::NOT_FOUND,
         "OPERATION_NOT_FOUND",
     );
 
-    let promoted = cluster.json(&["operation", "promote", "probe"]);
-    assert!(promoted["id"] == ids[1], "{promoted}");
-    assert!(promoted["phase"] == "Succeeded", "{promoted}");
+    // A plugin's name stands for its newest operation.
+    let operation = cluster.json(&["operation", "promote", "probe"]);
+    assert_eq!(operation["id"], ids[1], "{operation}");
+    assert_eq!(operation["phase"], "Succeeded", "{operation}");
     assert_eq!(cluster.operation("probe")["id"], ids[1]);
-    refused(
+    assert_error(
         &cluster.kctl(&["operation", "pause", "probe"]),
-        6,
+        exit_code::CONFLICT,
         "OPERATION_ENDED",
     );
 
-    for (noun, first) in [
+    // With `--no-headers`, every line begins with an id.
+    for (noun, first_column) in [
         ("node", vec!["kong-1", "kong-2"]),
         ("operation", vec![ids[1], ids[0]]),
     ] {
-        let ran = cluster.kctl(&[noun, "list", "--no-headers"]);
+        let output = cluster.kctl(&[noun, "list", "--no-headers"]);
         assert_eq!(
-            ran.out
+            output
+                .out
                 .lines()
                 .filter_map(|line| line.split(' ').next())
                 .collect::<Vec<_>>(),
-            first
+            first_column
         );
     }
     until("the node to show its value of plugins", || {
-        let shown = cluster.kctl(&["node", "get", "kong-1"]).out;
-        let line = shown
-            .lines()
-            .find(|line| line.starts_with("  plugins = "))?;
+        let text = cluster.kctl(&["node", "get", "kong-1"]).out;
+        let line = text.lines().find(|line| line.starts_with("  plugins = "))?;
         (line.contains("probe") && line.contains("kong.conf")).then_some(())
     });
 }

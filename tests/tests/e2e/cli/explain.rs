@@ -1,10 +1,12 @@
-//! `kctl explain`.
+//! `kctl explain`, which describes an error code without a cluster.
 
 use std::process::Command;
 
 use kctl_shared::codes;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use serde_json::Value;
+
+use crate::fixtures::exit_code;
 
 fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary())
@@ -16,28 +18,38 @@ fn kctl(args: &[&str]) -> KctlOutput {
 }
 
 #[test]
-fn explain_works_offline_and_suggests_similar_codes() {
-    let one = kctl(&["explain", "in_use_not_enabled"]);
-    assert_eq!(one.code, 0, "{one:?}");
-    assert!(one.out.starts_with("IN_USE_NOT_ENABLED\n"), "{one:?}");
-    assert!(one.out.contains("to do"), "{one:?}");
+fn a_code_is_explained_as_text_and_as_json() {
+    let output = kctl(&["explain", "in_use_not_enabled"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.starts_with("IN_USE_NOT_ENABLED\n"), "{output:?}");
+    assert!(output.out.contains("to do"), "{output:?}");
     let json: Value =
         serde_json::from_str(&kctl(&["explain", "KONG_DOWN", "-o", "json"]).out).unwrap();
     for key in ["code", "family", "means", "why", "todo"] {
         assert!(json[key].is_string(), "{json}");
     }
-    let all: Value = serde_json::from_str(&kctl(&["explain", "-o", "json"]).out).unwrap();
-    assert_eq!(all.as_array().unwrap().len(), codes::all().count());
+}
+
+#[test]
+fn without_an_argument_all_codes_are_listed() {
+    let list: Value = serde_json::from_str(&kctl(&["explain", "-o", "json"]).out).unwrap();
+    assert_eq!(list.as_array().unwrap().len(), codes::all().count());
+    // The table has a header line.
     assert_eq!(
         kctl(&["explain"]).out.lines().count(),
         codes::all().count() + 1
     );
+}
+
+#[test]
+fn an_unknown_code_fails_and_suggests_a_similar_one() {
     let unknown = kctl(&["explain", "IN_USE_NOT_ENABLD"]);
-    assert_eq!((unknown.code, unknown.out.as_str()), (5, ""));
+    assert_eq!(unknown.code, exit_code::NOT_FOUND);
+    assert_eq!(unknown.out.as_str(), "");
     assert!(unknown.err.contains("CODE_UNKNOWN"), "{unknown:?}");
     assert!(
         unknown.err.contains("did you mean IN_USE_NOT_ENABLED"),
         "{unknown:?}"
     );
-    assert_eq!(kctl(&["explain", "qqqqqqqq"]).code, 5);
+    assert_eq!(kctl(&["explain", "qqqqqqqq"]).code, exit_code::NOT_FOUND);
 }

@@ -1,4 +1,6 @@
-//! The dashboard in headless Chromium.
+//! The dashboard in headless Chromium: a user follows operations, and acts on them with buttons.
+//!
+//! Every button leads to a preview, which the user then confirms.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -42,13 +44,13 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        let _gone = self.0.kill();
-        let _gone = self.0.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 /// Starts an install on all nodes, and returns the id of its operation.
-fn begin(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
+fn start_install(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
     let install = [
         "plugin",
         "install",
@@ -72,9 +74,9 @@ fn log_in(cluster: &Cluster, browser: &Browser, path: &str, role: &[&str]) {
     assert!(browser.text("footer").contains("Log out"));
 }
 
-/// Presses the button of a preview.
-fn confirm(browser: &Browser, shown: &str, reason: &str) {
-    browser.sees("main", shown);
+/// Waits for a preview that shows `preview_text`, and confirms it with a reason.
+fn confirm(browser: &Browser, preview_text: &str, reason: &str) {
+    browser.sees("main", preview_text);
     browser.submit("input[name=reason]", reason);
 }
 
@@ -100,7 +102,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
     // The page learns of the operation and of its progress without a reload.
     browser.run("window.isSame = true");
     let upgrade = plugins::good(cluster.temp(), "shown", "1.1.0");
-    let id = begin(
+    let id = start_install(
         &cluster,
         &upgrade,
         &["--canary", "1", "--pause-after", "canary", "-m", MARKUP],
@@ -120,12 +122,14 @@ fn a_rollout_is_followed_promoted_and_undone() {
         !browser.text("main").contains("kctl operation"),
         "the buttons stand for the commands"
     );
+
     browser.look("overview");
     browser.click("CANARY_PAUSED");
     browser.sees("main", "kctl explain CANARY_PAUSED");
     browser.look("code");
     browser.go("/");
 
+    // Promote the canary. The preview offers the equivalent command for copying.
     browser.click("upgrade shown 1.1.0");
     browser.sees(".timeline", "enable wave 2 ○ Pending");
     browser.sees(".evidence", "new 1.1.0");
@@ -159,6 +163,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
     );
     browser.sees(".log", "promote the canary is fine");
 
+    // Undo the upgrade.
     browser.click("undo");
     browser.sees(
         ".plan",
@@ -173,12 +178,14 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.sees(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
     until_served(&cluster.nodes(), Some("1.0.0"));
 
+    // The audit log shows people's actions by default, and the control plane's on request.
     browser.click("Audit");
     browser.sees("h1", "Audit");
     browser.sees(".log", "back again");
-    let me = cluster.json(&["auth", "whoami"]);
-    assert!(browser.text(".log").contains(text(&me, "name")));
+    let identity = cluster.json(&["auth", "whoami"]);
+    assert!(browser.text(".log").contains(text(&identity, "name")));
     assert!(browser.text(".log").contains(MARKUP));
+
     browser.look("audit");
     assert!(!browser.text(".log").contains("control-plane"));
     browser.go("/audit?by=all&plugin=shown");
@@ -210,10 +217,11 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     let _clients = Clients::of(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
 
-    let throws = "function Handler:access(conf) return conf.limits.minute end";
-    let id = begin(
+    // A release that throws pauses the upgrade. Look at its diff, and abort.
+    let throwing_code = "function Handler:access(conf) return conf.limits.minute end";
+    let id = start_install(
         &cluster,
-        &plugins::with_code(cluster.temp(), "moody", "2.0.0", throws),
+        &plugins::with_code(cluster.temp(), "moody", "2.0.0", throwing_code),
         &["--on-failure", "pause"],
     );
     browser.go(&format!("/operations/{id}"));
@@ -221,21 +229,26 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.sees(BUTTONS, "retry abort excuse");
     browser.look("failing");
     browser.click("changed files");
-    browser.sees(".diff .added", throws);
+    browser.sees(".diff .added", throwing_code);
     browser.look("diff");
     browser.go(&format!("/operations/{id}"));
     browser.click("abort");
     confirm(&browser, "rolls back", "");
     browser.sees(".operation header", "Aborted");
 
+    // Change a managed configuration behind kctl's back. The plugin's page shows the drift.
     let node = cluster.node("kong-1");
-    let managed = cluster
+    let managed_entity = cluster
         .entities(&node, "moody")
         .unwrap()
         .into_iter()
         .find(|e| !e["service"].is_null())
         .unwrap();
-    let url = format!("{}/plugins/{}", text(&node, "admin"), text(&managed, "id"));
+    let url = format!(
+        "{}/plugins/{}",
+        text(&node, "admin"),
+        text(&managed_entity, "id")
+    );
     assert_eq!(
         request(
             reqwest::Method::PATCH,
@@ -246,9 +259,12 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         .0,
         200
     );
+
     browser.click("moody");
     browser.sees("[data-key=configs]", "service s no kctl ≠ drift");
     browser.sees("[data-key=configs]", "route r yes others");
+
+    // Its chart has counted errors during the aborted upgrade.
     let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
     let during = sums.split_once("during ").unwrap().1;
     assert!(
@@ -281,18 +297,20 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.go("/plugins/moody");
     browser.click("remove");
     browser.sees(".plan", "Removing will");
-    let printed = cluster
+    let dry_run_text = cluster
         .kctl(&["plugin", "remove", "moody", "--all-nodes", "--dry-run"])
         .ok();
     assert!(
-        printed
+        dry_run_text
             .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ")
             .starts_with(&browser.text(".plan")),
-        "{printed}"
+        "{dry_run_text}"
     );
     browser.look("remove");
+
+    // A removal needs the plugin's name typed in.
     browser.submit("input[name=typed]", "another");
     browser.sees(".banner", "Nothing was changed");
     assert_eq!(cluster.newest_operation()["id"], id);
@@ -304,25 +322,26 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
 }
 
 #[test]
-fn roles_decide_and_everything_works_without_scripts() {
+fn buttons_follow_the_role_and_work_without_javascript() {
     let Some(browser) = Browser::start(Scripts::Off) else {
         return;
     };
     let cluster = Cluster::start(3, 3);
     let sources = plugins::good(cluster.temp(), "shown", "1.0.0");
-    let id = begin(
+    let id = start_install(
         &cluster,
         &sources,
         &["--waves", "1,2,3", "--pause-after", "each"],
     );
     let page = format!("/operations/{id}");
-    let reloads_until = |path: &str, selector: &str, words: &str| {
-        until(words, || {
+    let reload_until = |path: &str, selector: &str, expected_text: &str| {
+        until(expected_text, || {
             browser.go(path);
-            browser.text(selector).contains(words).then_some(())
+            browser.text(selector).contains(expected_text).then_some(())
         });
     };
 
+    // Neither a viewer nor the operator of another group gets a button or a preview.
     for role in [&["viewer"][..], &["operator", "--group", "other"]] {
         log_in(&cluster, &browser, &page, role);
         assert_eq!(
@@ -331,14 +350,12 @@ fn roles_decide_and_everything_works_without_scripts() {
             "the login leads to the page that was asked for"
         );
         assert!(browser.text("#link").contains("not live"));
-        reloads_until(&page, ".waits", "_PAUSED");
+
+        reload_until(&page, ".waits", "_PAUSED");
         for path in [&page, "/", "/nodes/kong-1", "/plugins/shown", "/groups"] {
             browser.go(path);
-            assert_eq!(
-                (browser.text(BUTTONS), browser.text(".error")),
-                Default::default(),
-                "{role:?} {path}"
-            );
+            assert_eq!(browser.text(BUTTONS), "", "{role:?} {path}");
+            assert_eq!(browser.text(".error"), "", "{role:?} {path}");
         }
         browser.go(&format!("{page}/promote"));
         let code = if role == ["viewer"] {
@@ -369,16 +386,17 @@ fn roles_decide_and_everything_works_without_scripts() {
     browser.sees(".banner", "Nothing was changed");
     assert_eq!(cluster.operation(&id)["phase"], "Paused");
 
+    // Hold the last node, and excuse it when the last wave waits for it.
     browser.go("/nodes/kong-3");
     browser.click("hold");
     confirm(&browser, "kctl node hold kong-3", "a disk is failing");
     browser.sees("h1.id", "kong-3");
-    reloads_until("/", ".tiles", "2/3 ▲ 1 held");
+    reload_until("/", ".tiles", "2/3 ▲ 1 held");
 
     browser.click("promote");
     confirm(&browser, "the next step begins", "");
     browser.sees("h1", "Operation");
-    reloads_until(&page, BUTTONS, "excuse");
+    reload_until(&page, BUTTONS, "excuse");
     browser.click("excuse");
     confirm(
         &browser,
@@ -386,5 +404,5 @@ fn roles_decide_and_everything_works_without_scripts() {
         "it is replaced tomorrow",
     );
     browser.sees("h1", "Operation");
-    reloads_until(&page, ".operation header", "▲ Succeeded in part");
+    reload_until(&page, ".operation header", "▲ Succeeded in part");
 }

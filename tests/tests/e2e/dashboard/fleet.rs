@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const PLUGINS: [&str; 5] = ["one", "two", "three", "four", "five"];
 
-fn kctl(servers: &[String], args: &[&str]) -> Value {
+fn kctl_json(servers: &[String], args: &[&str]) -> Value {
     let mut command = Command::new(kctl_binary());
     let servers = servers.iter().flat_map(|server| ["--server", server]);
     command
@@ -23,9 +23,9 @@ fn kctl(servers: &[String], args: &[&str]) -> Value {
         .args(["-o", "json"])
         .args(args)
         .env("NO_COLOR", "1");
-    let ran: KctlOutput = command.output().unwrap().into();
-    assert_eq!(ran.code, 0, "{args:?}: {}", ran.err);
-    serde_json::from_str(&ran.out).unwrap()
+    let output: KctlOutput = command.output().unwrap().into();
+    assert_eq!(output.code, 0, "{args:?}: {}", output.err);
+    serde_json::from_str(&output.out).unwrap()
 }
 
 /// Installs all plugins with one command, on all nodes at once.
@@ -36,26 +36,21 @@ fn install(root: &Path, servers: &[String]) {
             .unwrap()
             .to_owned()
     });
-    let sources = sources.iter().map(String::as_str);
-    let all_at_once = ["--all-nodes", "--waves", "100%", "--max-parallel", "100%"];
-    kctl(
-        servers,
-        &["plugin", "install"]
-            .into_iter()
-            .chain(sources)
-            .chain(all_at_once)
-            .collect::<Vec<_>>(),
-    );
+    let mut args = vec!["plugin", "install"];
+    args.extend(sources.iter().map(String::as_str));
+    args.extend(["--all-nodes", "--waves", "100%", "--max-parallel", "100%"]);
+    kctl_json(servers, &args);
 }
 
-fn is_whole(nodes: &Value, count: usize) -> bool {
+/// Whether the list has `count` nodes, each with all plugins.
+fn is_complete_list(nodes: &Value, count: usize) -> bool {
     let nodes = nodes.as_array().unwrap();
-    let complete = |node: &Value| {
+    let has_all_plugins = |node: &Value| {
         node["plugins"]
             .as_array()
             .is_some_and(|p| p.len() == PLUGINS.len())
     };
-    nodes.len() == count && nodes.iter().all(complete)
+    nodes.len() == count && nodes.iter().all(has_all_plugins)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,22 +63,27 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
     agents.are_with(|url| *url == leader).await;
     let root = temp.path().to_owned();
     let servers = members.urls();
+
     // The command waits for its operations, so the agents must run at the same time.
     tokio::task::spawn_blocking(move || install(&root, &servers))
         .await
         .unwrap();
+
+    // A fourth member joins. Then the commands and every member's API must show all nodes.
     members.join(4).await;
     tokio::task::spawn_blocking(move || {
         let servers = members.urls();
         until("all nodes to be listed with their plugins", || {
-            is_whole(&kctl(&servers, &["node", "list"]), count).then_some(())
+            is_complete_list(&kctl_json(&servers, &["node", "list"]), count).then_some(())
         });
         assert_eq!(
-            kctl(&servers, &["status"])["nodes"]
+            kctl_json(&servers, &["status"])["nodes"]
                 .as_array()
                 .map(Vec::len),
             Some(count)
         );
+
+        // The text form summarizes the nodes instead of listing them.
         let status = Command::new(kctl_binary())
             .args(["--server", &servers[0], "status"])
             .output();
@@ -94,7 +94,7 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
             until(&format!("{http} to know all nodes"), || {
                 get(&format!("{http}/api/v1/nodes"))
                     .ok()
-                    .filter(|(_, told)| is_whole(&told["nodes"], count))
+                    .filter(|(_, body)| is_complete_list(&body["nodes"], count))
             });
             let (status, page) = get(&http).unwrap();
             assert_eq!(status, 200, "{page}");

@@ -1,4 +1,6 @@
-//! `kctl dashboard`, as a browser sees it.
+//! `kctl dashboard`: a local proxy that adds the user's token to a browser's requests.
+//!
+//! It prints a one-time link, which logs one browser in. These tests play that browser in raw HTTP.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -12,7 +14,7 @@ use kctl_tests::process::{kill, signal};
 use kctl_tests::until;
 use kctl_tests::wait::deadline;
 
-const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
+const FORM_HEADER: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 
 struct Proxy {
     child: Child,
@@ -44,6 +46,7 @@ impl Proxy {
         }
     }
 
+    /// Opens the link and keeps its cookie. Returns the response.
     fn log_in(&mut self) -> String {
         let answer = self.get(&self.link);
         let cookie = answer
@@ -71,7 +74,7 @@ impl Proxy {
         stream
     }
 
-    fn ask(&self, request: &str, headers: &str, body: &str) -> String {
+    fn request(&self, request: &str, headers: &str, body: &str) -> String {
         let mut answer = String::new();
         self.send(request, headers, body)
             .read_to_string(&mut answer)
@@ -80,87 +83,102 @@ impl Proxy {
     }
 
     fn get(&self, path: &str) -> String {
-        self.ask(&format!("GET {path}"), "", "")
+        self.request(&format!("GET {path}"), "", "")
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        let _gone = self.child.kill();
-        let _gone = self.child.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
 #[track_caller]
-fn expect(answer: &str, status: &str, words: &str) {
-    assert!(
-        answer.split(' ').nth(1) == Some(status),
-        "{status} {words}: {answer}"
+fn assert_response(answer: &str, status: &str, expected_text: &str) {
+    assert_eq!(
+        answer.split(' ').nth(1),
+        Some(status),
+        "{status} {expected_text}: {answer}"
     );
-    assert!(answer.contains(words), "{status} {words}: {answer}");
+    assert!(
+        answer.contains(expected_text),
+        "{status} {expected_text}: {answer}"
+    );
 }
 
 #[test]
 fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
     let cluster = Cluster::start(1, 1);
     let mut proxy = Proxy::start(&mut cluster.command(&["dashboard", "--no-open"]));
-    expect(&proxy.get("/"), "403", "not logged in");
-    expect(
+    assert_response(&proxy.get("/"), "403", "not logged in");
+    assert_response(
         &proxy.get(&proxy.link[..proxy.link.len() - 1]),
         "403",
         "incomplete",
     );
 
+    // The link sets a cookie. The user's token never reaches the browser.
     let login = proxy.log_in();
-    expect(&login, "303", "; HttpOnly; SameSite=");
-    expect(&proxy.get(&proxy.link), "303", "location: /\r\n");
+    assert_response(&login, "303", "; HttpOnly; SameSite=");
+    assert_response(&proxy.get(&proxy.link), "303", "location: /\r\n");
     let page = until("the page to show the node", || {
         Some(proxy.get("/")).filter(|p| p.contains("kong-1"))
     });
-    expect(&page, "200", "content-security-policy");
+    assert_response(&page, "200", "content-security-policy");
     let token = fs::read_to_string(cluster.dir.join("admin-token")).unwrap();
     assert!(!page.contains(token.trim()));
     assert!(!login.contains(token.trim()));
 
-    expect(
-        &proxy.ask("GET /", "Host: localhost:1\r\n", ""),
+    // The proxy rejects foreign host names (DNS rebinding), API writes and cross-site forms.
+    assert_response(
+        &proxy.request("GET /", "Host: localhost:1\r\n", ""),
         "200",
         "kong-1",
     );
-    expect(
-        &proxy.ask("GET /", "Host: rebound.example\r\n", ""),
+    assert_response(
+        &proxy.request("GET /", "Host: rebound.example\r\n", ""),
         "403",
         "HOST_NOT_ALLOWED",
     );
+
     for request in ["POST /api/v1/plugins", "DELETE /"] {
-        expect(&proxy.ask(request, FORM, ""), "405", "only reads");
+        assert_response(
+            &proxy.request(request, FORM_HEADER, ""),
+            "405",
+            "only reads",
+        );
     }
-    let post = |from: &str| {
-        proxy.ask(
+
+    let post = |origin_headers: &str| {
+        proxy.request(
             "POST /login",
-            &format!("{FORM}{from}\r\n"),
+            &format!("{FORM_HEADER}{origin_headers}\r\n"),
             "token=none&form=none",
         )
     };
-    for from in [
+    for origin_headers in [
         "Sec-Fetch-Site: same-site",
         "Origin: null",
         "Origin: http://127.0.0.1:1",
     ] {
-        expect(&post(from), "403", "came from the dashboard");
+        assert_response(&post(origin_headers), "403", "came from the dashboard");
     }
-    // The member has read the form and answers with its own page.
-    let own = post("Origin: null\r\nSec-Fetch-Site: same-origin");
-    assert!(own.contains("content-type: text/html"), "{own}");
-    assert!(!own.contains("set-cookie"), "{own}");
 
+    // The member has read the form and answers with its own page.
+    let response = post("Origin: null\r\nSec-Fetch-Site: same-origin");
+    assert!(response.contains("content-type: text/html"), "{response}");
+    assert!(!response.contains("set-cookie"), "{response}");
+
+    // The link works for one browser only.
     proxy.cookie.clear();
-    expect(
+    assert_response(
         &proxy.get(&proxy.link),
         "403",
         "already logged in another browser",
     );
 
+    // The command fails on a busy port, and with an invalid token.
     let port = proxy.host.rsplit(':').next().unwrap();
     cluster
         .kctl(&["dashboard", "--no-open", "--port", port])
@@ -170,7 +188,7 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
         .env("KCTL_TOKEN", "none")
         .output();
     let anonymous = KctlOutput::from(anonymous.unwrap());
-    assert!(anonymous.code != 0, "{anonymous:?}");
+    assert_ne!(anonymous.code, 0, "{anonymous:?}");
     assert!(anonymous.out.is_empty(), "{anonymous:?}");
 }
 
@@ -180,7 +198,7 @@ fn events_stream_and_another_member_takes_over() {
     let leader = cluster.leader();
     let mut proxy = Proxy::start(&mut cluster.command(&["dashboard", "--no-open"]));
     proxy.log_in();
-    let events = |proxy: &Proxy| {
+    let open_event_stream = |proxy: &Proxy| {
         let mut lines = BufReader::new(proxy.send("GET /events", "", ""))
             .lines()
             .map(Result::unwrap);
@@ -188,12 +206,13 @@ fn events_stream_and_another_member_takes_over() {
         lines
     };
 
-    let stream = events(&proxy);
+    let stream = open_event_stream(&proxy);
     kill(&leader["pid"]);
-    expect(&proxy.get("/"), "200", "<html");
+    assert_response(&proxy.get("/"), "200", "<html");
     drop(stream);
 
-    let _open = events(&proxy);
+    // An open event stream does not keep the proxy from ending on Ctrl-C.
+    let _open = open_event_stream(&proxy);
     signal(&proxy.child.id().into(), "INT");
     assert_eq!(
         until("the proxy to end", || proxy.child.try_wait().unwrap()).code(),
@@ -227,15 +246,18 @@ fn the_browser_gets_the_link_of_a_cluster_without_credentials() {
     fs::write(&browser, "#!/bin/sh\necho \"$1\" >\"$0.opened\"\n").unwrap();
     fs::set_permissions(&browser, fs::Permissions::from_mode(0o755)).unwrap();
     let mut proxy = Proxy::start(kctl("dashboard").env("BROWSER", &browser));
-    let opened = until("the browser to start", || {
+    let opened_link = until("the browser to start", || {
         fs::read_to_string(browser.with_extension("opened"))
             .ok()
             .filter(|link| link.ends_with('\n'))
     });
-    assert_eq!(opened, format!("http://{}{}\n", proxy.host, proxy.link));
+    assert_eq!(
+        opened_link,
+        format!("http://{}{}\n", proxy.host, proxy.link)
+    );
 
     proxy.log_in();
-    expect(&proxy.get("/"), "200", "<html");
+    assert_response(&proxy.get("/"), "200", "<html");
     member.stop();
-    expect(&proxy.get("/"), "502", "no member serves the dashboard");
+    assert_response(&proxy.get("/"), "502", "no member serves the dashboard");
 }

@@ -1,10 +1,12 @@
-//! What REST and the pages answer in a cluster that is busy or partly silent.
+//! The REST API behind the dashboard, in a cluster with many operations or a Kong that is down.
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::new_node_in;
 use kctl_tests::shapes::{stop_kong, text};
 use kctl_tests::{plugins, until};
+
+use crate::fixtures::exit_code;
 
 #[test]
 fn a_busy_group_hides_no_operation_of_another() {
@@ -30,6 +32,8 @@ fn a_busy_group_hides_no_operation_of_another() {
         args.extend(paths.iter().map(|path| path.to_str().unwrap()));
         cluster.kctl(&args)
     };
+
+    // One operation in the group `calm`, then more than a page (50) of newer ones in `default`.
     install("calm", vec!["early".into()]);
     for batch in ["a", "b"] {
         install(
@@ -40,22 +44,22 @@ fn a_busy_group_hides_no_operation_of_another() {
     }
 
     let leader = cluster.leader();
-    let page = |path: &str| {
+    let get_json = |path: &str| {
         cluster
             .page(&format!("{}{path}", text(&leader, "http")))
             .unwrap()
             .1
     };
-    let listed = |query| {
-        page(&format!("/api/v1/operations{query}"))["operations"]
+    let count_operations = |query| {
+        get_json(&format!("/api/v1/operations{query}"))["operations"]
             .as_array()
             .unwrap()
             .len()
     };
-    assert_eq!(
-        ["", "?group=default", "?group=calm", "?group=none"].map(listed),
-        [50, 50, 1, 0]
-    );
+    assert_eq!(count_operations(""), 50);
+    assert_eq!(count_operations("?group=default"), 50);
+    assert_eq!(count_operations("?group=calm"), 1);
+    assert_eq!(count_operations("?group=none"), 0);
 }
 
 #[test]
@@ -70,9 +74,7 @@ fn a_kong_that_is_down_makes_a_request_unavailable() {
     let (status, fault) = until("the request to fail", || {
         cluster.post(&url).filter(|(status, _)| *status != 200)
     });
-    assert_eq!(
-        (status, text(&fault, "code")),
-        (503, "ADMIN_API_UNREACHABLE")
-    );
-    assert_eq!(cluster.kctl(&["config", "list"]).code, 1);
+    assert_eq!(status, 503);
+    assert_eq!(text(&fault, "code"), "ADMIN_API_UNREACHABLE");
+    assert_eq!(cluster.kctl(&["config", "list"]).code, exit_code::ERROR);
 }

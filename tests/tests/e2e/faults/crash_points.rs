@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use kctl_node_agent::durable::{SELDOM, STEPS};
 
 use crate::fixtures::agent;
-use machine::{Change, Machine};
+use machine::{Change, Machine, NodeState};
 
 /// The process in which the other tests run the agent. It does nothing when it is run as a test.
 #[test]
@@ -19,81 +19,115 @@ fn child() {
     agent::run_if_asked();
 }
 
-macro_rules! parts {
-    ($($(#[$attribute:meta])? $name:ident: $fault:literal, $part:literal of $parts:literal;)*) => { $(
-        #[test]
-        $(#[$attribute])?
-        fn $name() {
-            everywhere($fault, $part, $parts);
-        }
-    )* };
+#[test]
+fn the_agent_recovers_from_a_kill_at_every_point() {
+    inject_at_points("kill", Shard::ALL);
+}
+
+#[test]
+fn the_agent_recovers_from_a_disk_error_at_every_point() {
+    inject_at_points("error", Shard::ALL);
 }
 
 // Power cuts are split into four tests, because Kong has to start again after each.
-parts! {
-    killed_at_every_point: "kill", 0 of 1;
-    disk_error_at_every_point: "error", 0 of 1;
-    power_cut_at_every_point_1: "power", 0 of 4;
-    #[ignore = "tests/soak runs it"]
-    power_cut_at_every_point_2: "power", 1 of 4;
-    #[ignore = "tests/soak runs it"]
-    power_cut_at_every_point_3: "power", 2 of 4;
-    #[ignore = "tests/soak runs it"]
-    power_cut_at_every_point_4: "power", 3 of 4;
+#[test]
+fn power_cut_at_every_point_1() {
+    inject_at_points("power", Shard { index: 0, count: 4 });
 }
 
-/// Injects `fault` at one of `parts` equal shares of all points.
-fn everywhere(fault: &str, part: usize, parts: usize) {
+#[test]
+#[ignore = "tests/soak runs it"]
+fn power_cut_at_every_point_2() {
+    inject_at_points("power", Shard { index: 1, count: 4 });
+}
+
+#[test]
+#[ignore = "tests/soak runs it"]
+fn power_cut_at_every_point_3() {
+    inject_at_points("power", Shard { index: 2, count: 4 });
+}
+
+#[test]
+#[ignore = "tests/soak runs it"]
+fn power_cut_at_every_point_4() {
+    inject_at_points("power", Shard { index: 3, count: 4 });
+}
+
+/// One of `count` equal shares of the crash points.
+struct Shard {
+    index: usize,
+    count: usize,
+}
+
+impl Shard {
+    const ALL: Self = Self { index: 0, count: 1 };
+}
+
+/// What a change did without a fault.
+struct Recording {
+    change: Change,
+    points: Vec<String>,
+    final_state: NodeState,
+}
+
+fn inject_at_points(fault: &str, shard: Shard) {
     let mut machine = Machine::new();
-    let only = std::env::var("KCTL_TEST_POINT").ok();
-    let mut rounds: Vec<(Change, Vec<String>, machine::Look)> = Change::ALL
-        .map(|change| {
-            let mut points = machine.undisturbed(change);
-            if let Some(only) = &only {
-                points.retain(|point| *only == format!("{change:?}:{point}").to_lowercase());
-            }
-            (change, points, machine.look())
-        })
-        .into();
-    if only.is_none() {
-        all_are_known(rounds.iter().flat_map(|(_, points, _)| points));
+    let mut recordings = Change::ALL.map(|change| Recording {
+        change,
+        points: machine.apply(change),
+        final_state: machine.state(),
+    });
+
+    let only_point = std::env::var("KCTL_TEST_POINT").ok();
+    if only_point.is_none() {
+        assert_points_match_steps(recordings.iter().flat_map(|recording| &recording.points));
     }
-    for (_, points, _) in &mut rounds {
-        *points = points.drain(..).skip(part).step_by(parts).collect();
+    for Recording { change, points, .. } in &mut recordings {
+        if let Some(only_point) = &only_point {
+            points.retain(|point| *only_point == format!("{change:?}:{point}").to_lowercase());
+        }
+        *points = points
+            .drain(..)
+            .skip(shard.index)
+            .step_by(shard.count)
+            .collect();
     }
-    let most = rounds
-        .iter()
-        .map(|(_, points, _)| points.len())
-        .max()
-        .unwrap_or(0);
-    for turn in 0..most {
-        for (change, points, end) in &rounds {
-            match points.get(turn) {
-                Some(point) => machine.disturbed(*change, point, fault, end),
-                None => drop(machine.undisturbed(*change)),
+
+    // Each change starts from the result of the one before. So every round makes all four, also
+    // those that have no points left.
+    let rounds = recordings.iter().map(|r| r.points.len()).max().unwrap_or(0);
+    for round in 0..rounds {
+        for Recording {
+            change,
+            points,
+            final_state,
+        } in &recordings
+        {
+            match points.get(round) {
+                Some(point) => machine.apply_with_fault(*change, point, fault, final_state),
+                None => drop(machine.apply(*change)),
             }
         }
     }
 }
 
 /// Checks that every durable step has a name in `STEPS`, and that every name there is used.
-fn all_are_known<'a>(met: impl Iterator<Item = &'a String>) {
-    let met: BTreeSet<&str> = met.map(String::as_str).collect();
-    let known: BTreeSet<String> = STEPS
+fn assert_points_match_steps<'a>(reached_points: impl Iterator<Item = &'a String>) {
+    let reached_points: BTreeSet<&str> = reached_points.map(String::as_str).collect();
+    let declared_points: BTreeSet<String> = STEPS
         .iter()
         .flat_map(|(step, points)| points.iter().map(move |point| format!("{step}.{point}")))
         .collect();
-    let unknown: Vec<_> = met
+    let unknown: Vec<_> = reached_points
         .iter()
-        .filter(|p| !known.contains(**p) && !SELDOM.iter().any(|step| p.starts_with(step)))
+        .filter(|point| {
+            !declared_points.contains(**point) && !SELDOM.iter().any(|step| point.starts_with(step))
+        })
         .collect();
-    let unmet: Vec<_> = known.iter().filter(|p| !met.contains(p.as_str())).collect();
-    assert!(
-        unknown.is_empty(),
-        "not in STEPS: {unknown:?}; never met: {unmet:?}"
-    );
-    assert!(
-        unmet.is_empty(),
-        "not in STEPS: {unknown:?}; never met: {unmet:?}"
-    );
+    let unreached: Vec<_> = declared_points
+        .iter()
+        .filter(|point| !reached_points.contains(point.as_str()))
+        .collect();
+    assert!(unknown.is_empty(), "not in STEPS: {unknown:?}");
+    assert!(unreached.is_empty(), "never reached: {unreached:?}");
 }

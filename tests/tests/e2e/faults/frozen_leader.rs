@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const NAME: &str = "steady";
 /// Longer than every lease, every election timeout, and the silence after which a node counts as lost.
-const FROZEN: Duration = Duration::from_secs(20);
+const FREEZE_TIME: Duration = Duration::from_secs(20);
 const WAVES: [&str; 6] = [
     "--waves",
     "1,50%,100%",
@@ -19,75 +19,71 @@ const WAVES: [&str; 6] = [
     "each",
 ];
 
-fn steps<'a>(view: &'a Value, name: &str) -> Vec<&'a Value> {
-    view["steps"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|s| s["name"] == name)
-        .collect()
+/// The second wave of `step` in the status of an operation.
+fn second_wave<'a>(operation: &'a Value, step: &str) -> &'a Value {
+    let mut steps = operation["steps"].as_array().unwrap().iter();
+    steps.find(|s| s["name"] == step && s["wave"] == 2).unwrap()
 }
 
-/// Freezes the leader during the second wave of `step`, resumes it after [`FROZEN`], and waits for the operation to
+/// Freezes the leader during the second wave of `step`, resumes it after [`FREEZE_TIME`], and waits for the operation to
 /// end.
 fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
-    let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
-    let ran = cluster.kctl(&[args, &["--all-nodes", "--detach"], &WAVES].concat());
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let id = ran.out.trim().to_owned();
-    let planned = cluster.waits_for(&id, "CANARY_PAUSED");
+    let reloads_before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
+    let output = cluster.kctl(&[args, &["--all-nodes", "--detach"], &WAVES].concat());
+    assert_eq!(output.code, 0, "{output:?}");
+    let id = output.out.trim().to_owned();
+    let plan = cluster.waits_for(&id, "CANARY_PAUSED");
 
-    // The wave cannot end while one of its agents is held.
-    let second = |view: &Value| {
-        steps(view, step)
-            .into_iter()
-            .find(|s| s["wave"] == 2)
-            .unwrap()
-            .clone()
-    };
-    let slow =
-        cluster.node(second(&planned)["nodes"][0]["node"].as_str().unwrap())["agent_pid"].clone();
-    hold(&slow);
+    // The wave cannot end while one of its agents is frozen.
+    let node_id = second_wave(&plan, step)["nodes"][0]["node"]
+        .as_str()
+        .unwrap();
+    let agent_pid = cluster.node(node_id)["agent_pid"].clone();
+    hold(&agent_pid);
     cluster.promote(&id);
     until("the second wave", || {
-        (second(&cluster.operation(&id))["phase"] == "Running").then_some(())
+        (second_wave(&cluster.operation(&id), step)["phase"] == "Running").then_some(())
     });
-    let frozen = cluster.leader();
-    hold(&frozen["pid"]);
-    signal(&slow, "CONT");
-    let begun = Instant::now();
-    let next = until("another leader", || {
+
+    // Freeze the leader in the middle of the wave, and let the agent continue.
+    let old_leader = cluster.leader();
+    hold(&old_leader["pid"]);
+    signal(&agent_pid, "CONT");
+    let started_at = Instant::now();
+    let new_leader = until("another leader", || {
         let leader = cluster.try_json(&["cluster", "status"])?["leader"].as_u64()?;
-        (leader != frozen["id"]).then_some(leader)
+        (leader != old_leader["id"]).then_some(leader)
     });
     println!(
-        "member {next} led {:.1} s after member {} froze",
-        begun.elapsed().as_secs_f64(),
-        frozen["id"]
+        "member {new_leader} led {:.1} s after member {} froze",
+        started_at.elapsed().as_secs_f64(),
+        old_leader["id"]
     );
+
     // The test needs the full time, so it waits for no condition.
-    std::thread::sleep(FROZEN.saturating_sub(begun.elapsed()));
-    signal(&frozen["pid"], "CONT");
+    std::thread::sleep(FREEZE_TIME.saturating_sub(started_at.elapsed()));
+    signal(&old_leader["pid"], "CONT");
 
     // The former leader wakes up while the last wave is still to come.
     until("the pause after the second wave", || {
         (cluster.operation(&id)["phase"] == "Paused").then_some(())
     });
     cluster.promote(&id);
-    let view = cluster.wait_ended(&id);
-    assert_eq!(view["phase"], "Succeeded", "{view:#}");
+    let operation = cluster.wait_ended(&id);
+    assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     assert_eq!(
-        view["steps"].as_array().map(Vec::len),
-        planned["steps"].as_array().map(Vec::len),
-        "steps were added: {view:#}"
+        operation["steps"].as_array().map(Vec::len),
+        plan["steps"].as_array().map(Vec::len),
+        "steps were added: {operation:#}"
     );
-    for step in view["steps"].as_array().unwrap() {
-        assert_eq!(step["phase"], "Done", "{view:#}");
+
+    for step in operation["steps"].as_array().unwrap() {
+        assert_eq!(step["phase"], "Done", "{operation:#}");
     }
-    for (node, before) in cluster.nodes().iter().zip(&before) {
+    for (node, reloads_before) in cluster.nodes().iter().zip(&reloads_before) {
         assert_eq!(
             cluster.hups(node),
-            before + 1,
+            reloads_before + 1,
             "{} was reloaded twice or not at all",
             node["id"]
         );
@@ -105,12 +101,10 @@ fn a_frozen_leader_does_not_delay_or_repeat_a_rollout() {
         "enable",
     );
     assert_eq!(cluster.loaded_on(NAME), vec![Some("1.0.0".to_owned()); 8]);
+
     freeze_in_the_second_wave(&cluster, &["plugin", "remove", NAME, "--yes"], "disable");
     assert_eq!(cluster.loaded_on(NAME), vec![None; 8]);
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| cluster.files(n, NAME).is_empty())
-    );
+    for node in &cluster.nodes() {
+        assert!(cluster.files(node, NAME).is_empty());
+    }
 }

@@ -15,64 +15,77 @@ use kctl_tests::process::kill;
 
 const NAME: &str = "tough";
 /// Maximum wait before a kill: about as long as an install on an idle machine.
-const MOMENTS_MS: u64 = 1_800;
+const MAX_KILL_DELAY_MS: u64 = 1_800;
 
 #[test]
 fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
-    let kills = number("KCTL_TEST_KILLS", 30);
-    let (mut dice, seed) = Dice::seeded();
-    let again = format!(
-        "KCTL_TEST_KILLS={kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::kills::/)'"
+    let wanted_kills = number("KCTL_TEST_KILLS", 30);
+    let (mut rng, seed) = Dice::seeded();
+    let replay_command = format!(
+        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::kills::/)'"
     );
-    println!("{again}");
+    println!("{replay_command}");
     let cluster = Cluster::start(1, 2);
-    let root = cluster.temp().to_owned();
-    let one = plugins::good(&root, NAME, "1.0.0");
-    let two = plugins::good(&root, NAME, "2.0.0");
-    let releases = [plugins::files(&one, NAME), plugins::files(&two, NAME)];
-    let watched: Vec<NodeInvariants> = cluster
+    let root = cluster.temp();
+    let first_release = plugins::good(root, NAME, "1.0.0");
+    let second_release = plugins::good(root, NAME, "2.0.0");
+    let releases = [
+        plugins::files(&first_release, NAME),
+        plugins::files(&second_release, NAME),
+    ];
+    let invariants: Vec<NodeInvariants> = cluster
         .nodes()
         .iter()
         .map(|n| NodeInvariants::new(n, NAME, &releases))
         .collect();
     let done = AtomicBool::new(false);
-    let looks = AtomicUsize::new(0);
+    let check_count = AtomicUsize::new(0);
+
+    // One thread checks the nodes' files, while this one runs operations and kills agents.
     std::thread::scope(|threads| {
         let watcher = threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                for node in &watched {
-                    node.look().unwrap_or_else(|wrong| {
-                        panic!("{}: {wrong}\n{again}", node.conf.display())
+                for node in &invariants {
+                    node.look().unwrap_or_else(|violation| {
+                        panic!("{}: {violation}\n{replay_command}", node.conf.display())
                     });
                 }
-                looks.fetch_add(1, Ordering::Relaxed);
+                check_count.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        let killed = rounds(&cluster, &mut dice, kills, &[&one, &two], &again, &|| {
-            watcher.is_finished()
-        });
+        let kill_count = run_operations_with_kills(
+            &cluster,
+            &mut rng,
+            wanted_kills,
+            &[&first_release, &second_release],
+            &replay_command,
+            &|| watcher.is_finished(),
+        );
         done.store(true, Ordering::Relaxed);
-        let told = watcher.join();
-        assert!(told.is_ok(), "{again}");
-        assert!(looks.load(Ordering::Relaxed) > 100, "{again}");
+        assert!(watcher.join().is_ok(), "{replay_command}");
+        assert!(
+            check_count.load(Ordering::Relaxed) > 100,
+            "{replay_command}"
+        );
+
         println!(
-            "{killed} kills during operations, {} checks",
-            looks.load(Ordering::Relaxed)
+            "{kill_count} kills during operations, {} checks",
+            check_count.load(Ordering::Relaxed)
         );
     });
 }
 
-/// Installs, upgrades and removes the plugin in turns, until `kills` agents were killed. Returns the number of kills.
-fn rounds(
+/// Installs, upgrades and removes the plugin in turns, until `wanted_kills` agents were killed. Returns the number of kills.
+fn run_operations_with_kills(
     cluster: &Cluster,
-    dice: &mut Dice,
-    kills: u64,
+    rng: &mut Dice,
+    wanted_kills: u64,
     sources: &[&Path; 2],
-    again: &str,
-    gone_wrong: &dyn Fn() -> bool,
+    replay_command: &str,
+    has_watcher_failed: &dyn Fn() -> bool,
 ) -> u64 {
-    let mut killed = 0;
+    let mut kill_count = 0;
     for round in 0.. {
         let (args, version): (Vec<&str>, _) = match round % 3 {
             0 => (
@@ -85,50 +98,57 @@ fn rounds(
             ),
             _ => (vec!["plugin", "remove", NAME, "--yes"], None),
         };
-        let ran = cluster.kctl(&[&args[..], &["--all-nodes", "--detach"]].concat());
-        assert_eq!(ran.code, 0, "{args:?}: {ran:?}\n{again}");
-        let id = ran.out.trim().to_owned();
-        for _ in 0..=dice.below(3) {
+        let output = cluster.kctl(&[&args[..], &["--all-nodes", "--detach"]].concat());
+        assert_eq!(output.code, 0, "{args:?}: {output:?}\n{replay_command}");
+        let id = output.out.trim().to_owned();
+
+        // Up to three kills during each operation.
+        for _ in 0..=rng.below(3) {
             // A random moment, so there is no condition to wait for.
-            std::thread::sleep(Duration::from_millis(dice.below(MOMENTS_MS)));
+            std::thread::sleep(Duration::from_millis(rng.below(MAX_KILL_DELAY_MS)));
             let nodes = cluster.nodes();
-            let victim = dice.pick(&nodes);
-            let goes_on = cluster.operation(&id)["finished_at"].is_null();
-            if !goes_on {
+            let victim = rng.pick(&nodes);
+            let has_ended = !cluster.operation(&id)["finished_at"].is_null();
+            if has_ended {
                 break;
             }
             kill(&victim["agent_pid"]);
-            killed += 1;
+            kill_count += 1;
             let pid = victim["agent_pid"].as_u64().unwrap();
-            let id = victim["id"].as_str().unwrap().to_owned();
+            let node_id = victim["id"].as_str().unwrap().to_owned();
             kctl_tests::until("the agent to be started again", || {
-                cluster.node(&id)["agent_pid"]
+                cluster.node(&node_id)["agent_pid"]
                     .as_u64()
-                    .filter(|now| *now > 0 && *now != pid)
+                    .filter(|new_pid| *new_pid > 0 && *new_pid != pid)
             });
         }
-        let view = cluster.wait_ended(&id);
+        let operation = cluster.wait_ended(&id);
         assert!(
-            !gone_wrong(),
-            "{args:?}: see the panic of the watcher\n{again}"
+            !has_watcher_failed(),
+            "{args:?}: see the panic of the watcher\n{replay_command}"
         );
-        assert_eq!(view["phase"], "Succeeded", "{args:?}: {view:#}\n{again}");
+        assert_eq!(
+            operation["phase"], "Succeeded",
+            "{args:?}: {operation:#}\n{replay_command}"
+        );
         assert_eq!(
             cluster.loaded_on(NAME),
             vec![version.map(str::to_owned); 2],
-            "{args:?}\n{again}"
+            "{args:?}\n{replay_command}"
         );
+
         for node in cluster.nodes() {
             let files = cluster.files(&node, NAME);
             assert_eq!(
                 version.is_some(),
                 !files.is_empty(),
-                "{args:?}: {files:?}\n{again}"
+                "{args:?}: {files:?}\n{replay_command}"
             );
         }
-        if killed >= kills && version.is_none() {
+        // Stop only after a removal, so that the last cycle is complete.
+        if kill_count >= wanted_kills && version.is_none() {
             break;
         }
     }
-    killed
+    kill_count
 }

@@ -1,6 +1,9 @@
 //! Clients call members concurrently while members stop and restart. Afterwards the test checks that the history of the
 //! calls is linearizable. `KCTL_TEST_SEED` chooses the calls, and `KCTL_TEST_ROUNDS` the number of histories (default
 //! 5).
+//!
+//! Events have Jepsen's names: a call is invoked, and ends as `Ok` (with a result), `Fail` (without
+//! effect) or `Info` (with an unknown effect).
 
 mod invalid_histories;
 
@@ -17,63 +20,64 @@ use tempfile::TempDir;
 
 const CLIENTS: u64 = 6;
 /// Minimum number of tries of each client, including tries without a running member.
-const TRIES: u64 = 100;
+const MIN_TRIES: u64 = 100;
 /// Minimum number of answered calls of each client. On a busy machine most tries find no leader.
-const ANSWERS: u64 = 20;
+const MIN_ANSWERS: u64 = 20;
 const PLUGINS: u64 = 3;
 const NODES: u64 = 3;
 
 /// The members that are running now.
-type Doors = Arc<RwLock<Vec<Consensus>>>;
+type RunningMembers = Arc<RwLock<Vec<Consensus>>>;
 
+/// Collects the events of all clients, in the order in which they happen.
 #[derive(Default)]
-struct Record {
+struct Recorder {
     events: Mutex<Vec<Event>>,
     /// The next free process number. A client takes a new one after a call with an unknown result, because that call
     /// may never end.
-    processes: AtomicU64,
+    next_process: AtomicU64,
 }
 
-impl Record {
+impl Recorder {
     fn push(&self, process: u64, kind: Kind) {
         self.events.lock().unwrap().push(Event { process, kind });
     }
 }
 
-fn some_call(dice: &mut Dice, unique: &str) -> Call {
-    let node = |dice: &mut Dice| format!("n{}", dice.below(NODES)).parse().unwrap();
-    let plugin = |dice: &mut Dice| format!("p{}", dice.below(PLUGINS)).parse().unwrap();
-    match dice.below(10) {
+fn random_call(rng: &mut Dice, unique_id: &str) -> Call {
+    let node = |rng: &mut Dice| format!("n{}", rng.below(NODES)).parse().unwrap();
+    let plugin = |rng: &mut Dice| format!("p{}", rng.below(PLUGINS)).parse().unwrap();
+    match rng.below(10) {
         0..=3 => Call::Register {
-            node: node(dice),
-            boot: dice.below(30),
+            node: node(rng),
+            boot: rng.below(30),
         },
-        4..=6 => Call::Read { node: node(dice) },
+        4..=6 => Call::Read { node: node(rng) },
         7 => Call::Start {
-            operation: unique.into(),
-            plugin: plugin(dice),
-            request: unique.into(),
+            operation: unique_id.into(),
+            plugin: plugin(rng),
+            request: unique_id.into(),
         },
         8 => Call::Release {
-            plugin: plugin(dice),
+            plugin: plugin(rng),
         },
         _ => Call::Holder {
-            plugin: plugin(dice),
+            plugin: plugin(rng),
         },
     }
 }
 
 /// Performs a call. Returns its result, or that it had no effect, or that this is unknown.
-async fn ask(door: &Consensus, call: &Call) -> Kind {
+async fn perform_call(member: &Consensus, call: &Call) -> Kind {
     let Some(command) = call.command() else {
-        return match door.linearizable().await {
+        return match member.linearizable().await {
             Ok(()) => Kind::Ok {
-                told: door.with_state(|s| call.find(s)),
+                told: member.with_state(|s| call.find(s)),
             },
             Err(_) => Kind::Fail,
         };
     };
-    match door.propose(vec![command]).await {
+    match member.propose(vec![command]).await {
         Ok(outcomes) => Kind::Ok {
             told: told(&outcomes[0]),
         },
@@ -82,73 +86,84 @@ async fn ask(door: &Consensus, call: &Call) -> Kind {
     }
 }
 
-async fn client(doors: Doors, record: Arc<Record>, mut dice: Dice, name: u64) {
-    let mut process = record.processes.fetch_add(1, Ordering::Relaxed);
+/// Mostly picks the leader, and sometimes any member, which may still believe that it leads.
+fn pick_member(members: &[Consensus], rng: &mut Dice) -> Option<Consensus> {
+    if rng.below(8) == 0 {
+        return members.get(rng.below(3) as usize).cloned();
+    }
+    members
+        .iter()
+        .find(|member| member.watch_leadership().borrow().is_leader)
+        .cloned()
+}
+
+async fn run_client(
+    running_members: RunningMembers,
+    recorder: Arc<Recorder>,
+    mut rng: Dice,
+    name: u64,
+) {
+    let mut process = recorder.next_process.fetch_add(1, Ordering::Relaxed);
     let mut tries = 0;
     let mut answers = 0;
-    while tries < TRIES || answers < ANSWERS {
-        let call = some_call(&mut dice, &format!("o-{name}-{tries}"));
+    while tries < MIN_TRIES || answers < MIN_ANSWERS {
+        let call = random_call(&mut rng, &format!("o-{name}-{tries}"));
         tries += 1;
-        // Mostly call the leader, and sometimes any member, which may still believe that it leads.
-        let door = {
-            let doors = doors.read().unwrap();
-            match dice.below(8) {
-                0 => doors.get(dice.below(3) as usize).cloned(),
-                _ => doors
-                    .iter()
-                    .find(|d| d.watch_leadership().borrow().is_leader)
-                    .cloned(),
-            }
-        };
-        let Some(door) = door else {
+        let member = pick_member(&running_members.read().unwrap(), &mut rng);
+        let Some(member) = member else {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         };
-        record.push(process, Kind::Invoke { call: call.clone() });
+        recorder.push(process, Kind::Invoke { call: call.clone() });
+
         // A stopped member may never answer.
-        let told = tokio::time::timeout(Duration::from_secs(2), ask(&door, &call)).await;
-        let kind = told.unwrap_or(if call.command().is_some() {
+        let answer =
+            tokio::time::timeout(Duration::from_secs(2), perform_call(&member, &call)).await;
+        let kind = answer.unwrap_or(if call.command().is_some() {
             Kind::Info
         } else {
             Kind::Fail
         });
-        let lost = kind == Kind::Info;
+        let is_effect_unknown = kind == Kind::Info;
         answers += u64::from(matches!(kind, Kind::Ok { .. }));
-        record.push(process, kind);
-        if lost {
-            process = record.processes.fetch_add(1, Ordering::Relaxed);
+        recorder.push(process, kind);
+        if is_effect_unknown {
+            process = recorder.next_process.fetch_add(1, Ordering::Relaxed);
         }
-        tokio::time::sleep(Duration::from_millis(dice.below(25))).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(25))).await;
     }
 }
 
-async fn history(seed: u64) -> Vec<Event> {
+fn list_running(members: &Members) -> Vec<Consensus> {
+    members
+        .ids()
+        .iter()
+        .filter_map(|id| members.get(*id).cloned())
+        .collect()
+}
+
+/// Runs the clients to their end while members stop and restart, and returns their events.
+async fn record_history(seed: u64) -> Vec<Event> {
     let dir = TempDir::new().unwrap();
-    let mut dice = Dice(seed);
+    let mut rng = Dice(seed);
     let mut members = Members::at(dir.path(), &Members::free_addresses(3), 50);
     members.start_all().await.unwrap();
     members.leader().await;
-    let open = |members: &Members| {
-        members
-            .ids()
-            .iter()
-            .filter_map(|id| members.get(*id).cloned())
-            .collect()
-    };
-    let doors = Doors::new(RwLock::new(open(&members)));
-    let record = Arc::new(Record::default());
+
+    let running_members = RunningMembers::new(RwLock::new(list_running(&members)));
+    let recorder = Arc::new(Recorder::default());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|n| {
-            tokio::spawn(client(
-                doors.clone(),
-                record.clone(),
-                Dice(dice.below(u64::MAX)),
+            tokio::spawn(run_client(
+                running_members.clone(),
+                recorder.clone(),
+                Dice(rng.below(u64::MAX)),
                 n,
             ))
         })
         .collect();
     let done = Arc::new(AtomicBool::new(false));
-    let all = tokio::spawn({
+    let all_clients = tokio::spawn({
         let done = done.clone();
         async move {
             for client in clients {
@@ -157,30 +172,33 @@ async fn history(seed: u64) -> Vec<Event> {
             done.store(true, Ordering::Relaxed);
         }
     });
+
     while !done.load(Ordering::Relaxed) {
-        tokio::time::sleep(Duration::from_millis(200 + dice.below(400))).await;
+        tokio::time::sleep(Duration::from_millis(200 + rng.below(400))).await;
         // Stop one member, mostly the leader, or sometimes all. Then start them again.
         let leader = members.leading().map(|(id, _)| id);
-        let victims = match (dice.below(4), leader) {
+        let victims = match (rng.below(4), leader) {
             (0, _) => members.ids(),
-            (1, _) | (_, None) => vec![1 + dice.below(3)],
+            (1, _) | (_, None) => vec![1 + rng.below(3)],
             (_, Some(leader)) => vec![leader],
         };
         for id in &victims {
             members.stop(*id).await;
         }
-        *doors.write().unwrap() = open(&members);
-        tokio::time::sleep(Duration::from_millis(dice.below(300))).await;
+        *running_members.write().unwrap() = list_running(&members);
+        tokio::time::sleep(Duration::from_millis(rng.below(300))).await;
         for id in victims {
             members.start(id).await.unwrap();
         }
-        *doors.write().unwrap() = open(&members);
+        *running_members.write().unwrap() = list_running(&members);
+
         // Mostly wait for a leader before the next stop. Otherwise a busy machine would have none for a long time.
-        if dice.below(4) > 0 {
+        if rng.below(4) > 0 {
             members.leader().await;
         }
     }
-    all.await.unwrap();
+    all_clients.await.unwrap();
+
     // Every acknowledged write must still be there at the end.
     let leader = members.confirmed_leader().await;
     for n in 0..NODES {
@@ -188,25 +206,26 @@ async fn history(seed: u64) -> Vec<Event> {
             node: format!("n{n}").parse().unwrap(),
         };
         let told: CallResult = leader.with_state(|s| call.find(s));
-        record.push(u64::MAX, Kind::Invoke { call });
-        record.push(u64::MAX, Kind::Ok { told });
+        recorder.push(u64::MAX, Kind::Invoke { call });
+        recorder.push(u64::MAX, Kind::Ok { told });
     }
     drop(members);
-    std::mem::take(&mut record.events.lock().unwrap())
+    std::mem::take(&mut recorder.events.lock().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_histories_are_linearizable() {
-    let (mut dice, seed) = Dice::seeded();
+    let (mut rng, seed) = Dice::seeded();
     let rounds = number("KCTL_TEST_ROUNDS", 5);
-    let again = format!(
+    let replay_command = format!(
         "KCTL_TEST_ROUNDS={rounds} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::linearizability::/)'"
     );
     let mut ok = 0;
     let mut fail = 0;
     let mut info = 0;
+
     for _ in 0..rounds {
-        let history = history(dice.below(u64::MAX)).await;
+        let history = record_history(rng.below(u64::MAX)).await;
         for event in &history {
             match event.kind {
                 Kind::Ok { .. } => ok += 1,
@@ -220,15 +239,13 @@ async fn client_histories_are_linearizable() {
             let lines: Vec<_> = history.iter().map(|e| json!(e).to_string()).collect();
             std::fs::write(&path, lines.join("\n")).unwrap();
             panic!(
-                "not linearizable: no order can continue with the calls of lines {stuck:?} of {0}\nsee: cargo run -p kctl-tests --bin history -- {0}\nagain: {again}",
+                "not linearizable: no order can continue with the calls of lines {stuck:?} of {0}\nsee: cargo run -p kctl-tests --bin history -- {0}\nagain: {replay_command}",
                 path.display()
             );
         }
     }
-    println!("{ok} calls with a result, {fail} without effect, {info} unknown; {again}");
-    assert!(ok > 100, "too few results, or no call failed; {again}");
-    assert!(
-        fail + info > 0,
-        "too few results, or no call failed; {again}"
-    );
+
+    println!("{ok} calls with a result, {fail} without effect, {info} unknown; {replay_command}");
+    assert!(ok > 100, "too few results; {replay_command}");
+    assert!(fail + info > 0, "no call failed; {replay_command}");
 }

@@ -8,46 +8,56 @@ use std::time::Instant;
 use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
 use kctl_tests::{plugins, until};
 
+use crate::fixtures::exit_code;
+
+const REMOVE_PLUGIN: &[&str] = &[
+    "plugin",
+    "remove",
+    "remote",
+    "--all-nodes",
+    "--yes",
+    "--detach",
+];
+
 #[test]
 fn a_disconnected_leader_is_replaced_and_commits_nothing() {
     let Some(net) = Net::start(false) else { return };
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
     let id = net.begin_paused(&["plugin", "install", source.to_str().unwrap()]);
-    let old = net.leader(None);
-    net.hosts.cut(old);
-    let begun = Instant::now();
-    let new = net.leader(Some(old));
+
+    // Disconnect the leader while the install is paused.
+    let old_leader = net.leader(None);
+    net.hosts.cut(old_leader);
+    let started_at = Instant::now();
+    let new_leader = net.leader(Some(old_leader));
     println!(
-        "member {new} led {:.1} s after member {old} was cut off",
-        begun.elapsed().as_secs_f64()
+        "member {new_leader} led {:.1} s after member {old_leader} was cut off",
+        started_at.elapsed().as_secs_f64()
     );
+
     // A user who still reaches only the old leader gets an error, because it has no quorum.
-    let ran = net.kctl_on(
-        old,
-        &[old],
-        &[
-            "plugin",
-            "remove",
-            "remote",
-            "--all-nodes",
-            "--yes",
-            "--detach",
-        ],
-    );
-    assert_eq!(ran.code, 7, "{ran:?}");
+    let output = net.kctl_on(old_leader, &[old_leader], REMOVE_PLUGIN);
+    assert_eq!(output.code, exit_code::UNAVAILABLE, "{output:?}");
     assert!(
-        ran.err.contains("NO_QUORUM") || ran.err.contains("UNREACHABLE"),
-        "{ran:?}"
+        output.err.contains("NO_QUORUM") || output.err.contains("UNREACHABLE"),
+        "{output:?}"
     );
+
+    // The new leader finishes the install, and the old one catches up once it is reconnected.
     net.kctl(&["operation", "promote", &id, "--detach"]).ok();
     net.succeeds(&id);
-    net.hosts.mend(old);
+    net.hosts.mend(old_leader);
     until("the old leader to follow", || {
-        let ran = net.kctl_on(old, &[old], &["operation", "status", &id, "-o", "json"]);
-        ran.out.contains("\"Succeeded\"").then_some(())
+        let output = net.kctl_on(
+            old_leader,
+            &[old_leader],
+            &["operation", "status", &id, "-o", "json"],
+        );
+        output.out.contains("\"Succeeded\"").then_some(())
     });
-    for n in NODES {
-        assert_eq!(net.hups(n), 1, "n{n}");
+
+    for node in NODES {
+        assert_eq!(net.hups(node), 1, "n{node}");
     }
     let id = net.begin(&["plugin", "remove", "remote", "--yes"]);
     net.succeeds(&id);
@@ -56,26 +66,31 @@ fn a_disconnected_leader_is_replaced_and_commits_nothing() {
 #[test]
 fn a_leader_that_can_send_but_not_receive_is_replaced() {
     let Some(net) = Net::start(false) else { return };
-    let old = net.leader(None);
-    let others: Vec<_> = MEMBERS.into_iter().filter(|m| *m != old).collect();
-    others
-        .iter()
-        .for_each(|other| net.hosts.deafen(old, *other));
+    let old_leader = net.leader(None);
+    let followers: Vec<_> = MEMBERS
+        .into_iter()
+        .filter(|member| *member != old_leader)
+        .collect();
+    for follower in &followers {
+        net.hosts.deafen(old_leader, *follower);
+    }
+
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
-    net.leader(Some(old));
+    net.leader(Some(old_leader));
     let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
     net.succeeds(&id);
-    others
-        .iter()
-        .for_each(|other| net.hosts.undeafen(old, *other));
+
+    for follower in &followers {
+        net.hosts.undeafen(old_leader, *follower);
+    }
     until("all members to have the result", || {
-        let says = |m: u8| {
-            net.kctl_on(DESK, &[m], &["operation", "status", &id, "-o", "json"])
+        let status_from = |member: u8| {
+            net.kctl_on(DESK, &[member], &["operation", "status", &id, "-o", "json"])
                 .out
         };
         MEMBERS
             .iter()
-            .all(|m| says(*m).contains("\"Succeeded\""))
+            .all(|member| status_from(*member).contains("\"Succeeded\""))
             .then_some(())
     });
 }
@@ -84,61 +99,52 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
 fn a_disconnected_agent_is_named_and_catches_up() {
     let Some(net) = Net::start(false) else { return };
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
+    // The install waits for the disconnected node, n5, before any node reloads.
     net.hosts.cut(NODES[1]);
-    let cut = Instant::now();
+    let disconnected_at = Instant::now();
     let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
     until("the missing node to be named", || net.waits_for(&id, "n5"));
     println!(
         "named {:.1} s after it was disconnected",
-        cut.elapsed().as_secs_f64()
+        disconnected_at.elapsed().as_secs_f64()
     );
     assert_eq!(
-        NODES.map(|n| net.hups(n)),
+        NODES.map(|node| net.hups(node)),
         [0; 3],
         "enabled although a node was unreachable"
     );
+
     net.hosts.mend(NODES[1]);
-    let mended = Instant::now();
+    let reconnected_at = Instant::now();
     until("the healed node to report", || {
-        match net.waits_for(&id, "n5") {
-            Some(()) => None,
-            None => Some(()),
-        }
+        net.waits_for(&id, "n5").is_none().then_some(())
     });
     println!(
         "reported {:.1} s after it was reconnected",
-        mended.elapsed().as_secs_f64()
+        reconnected_at.elapsed().as_secs_f64()
     );
     net.succeeds(&id);
-    assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
+    assert_eq!(NODES.map(|node| net.hups(node)), [1; 3]);
 
     // All members are disconnected from each other: no command succeeds, and Kong does not change.
-    let before = NODES.map(|n| fs::read(net.path(&format!("conf-{n}"))).unwrap());
-    MEMBERS.iter().for_each(|m| net.hosts.cut(*m));
-    let ran = net.kctl(&[
-        "plugin",
-        "remove",
-        "remote",
-        "--all-nodes",
-        "--yes",
-        "--detach",
-    ]);
-    assert_eq!(ran.code, 7, "{ran:?}");
-    MEMBERS.iter().for_each(|m| net.hosts.mend(*m));
+    let confs_before = NODES.map(|node| fs::read(net.path(&format!("conf-{node}"))).unwrap());
+    for member in &MEMBERS {
+        net.hosts.cut(*member);
+    }
+
+    let output = net.kctl(REMOVE_PLUGIN);
+    assert_eq!(output.code, exit_code::UNAVAILABLE, "{output:?}");
+    for member in &MEMBERS {
+        net.hosts.mend(*member);
+    }
+
     let id = until("the members to elect a leader", || {
-        let ran = net.kctl(&[
-            "plugin",
-            "remove",
-            "remote",
-            "--all-nodes",
-            "--yes",
-            "--detach",
-        ]);
+        let output = net.kctl(REMOVE_PLUGIN);
         assert_eq!(
-            NODES.map(|n| fs::read(net.path(&format!("conf-{n}"))).unwrap()),
-            before
+            NODES.map(|node| fs::read(net.path(&format!("conf-{node}"))).unwrap()),
+            confs_before
         );
-        (ran.code == 0).then(|| ran.out.trim().to_owned())
+        (output.code == 0).then(|| output.out.trim().to_owned())
     });
     net.succeeds(&id);
 }

@@ -23,28 +23,29 @@ use kctl_tests::members::Members;
 use kctl_tests::process::hold;
 use kctl_tests::skip;
 
-const DIR: &str = "KCTL_POWER_DIR";
-const ADDRESSES: &str = "KCTL_POWER_ADDRESSES";
+// The environment variables that configure the members' process.
+const DIR_VARIABLE: &str = "KCTL_POWER_DIR";
+const ADDRESSES_VARIABLE: &str = "KCTL_POWER_ADDRESSES";
 /// Nodes whose start counters are written again and again.
 const NODES: u64 = 60;
 const WRITERS: u64 = 8;
 /// Acknowledged writes between two cuts.
-const BETWEEN: usize = 150;
+const WRITES_BETWEEN_CUTS: usize = 150;
 
 /// The highest start counter of each node.
 type Counters = BTreeMap<String, u64>;
 
 fn sh(command: &str) -> Result<(), String> {
-    let done = Command::new("sh")
+    let output = Command::new("sh")
         .arg("-c")
         .arg(command)
         .output()
         .map_err(|e| e.to_string())?;
-    let told = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-    if done.status.success() {
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    if output.status.success() {
         Ok(())
     } else {
-        Err(format!("{command}: {told}"))
+        Err(format!("{command}: {stderr}"))
     }
 }
 
@@ -67,8 +68,8 @@ impl Disk {
             .set_len(512 << 20)
             .unwrap();
         sh(&format!("mkfs.ext4 -q -F {}", image.display()))?;
-        fs::create_dir(disk.mounted()).unwrap();
-        disk.on()?;
+        fs::create_dir(disk.mount_point()).unwrap();
+        disk.mount()?;
         Ok(disk)
     }
 
@@ -76,57 +77,58 @@ impl Disk {
         self.dir.path().join("disk.img")
     }
 
-    fn mounted(&self) -> PathBuf {
+    fn mount_point(&self) -> PathBuf {
         self.dir.path().join("mnt")
     }
 
-    fn on(&self) -> Result<(), String> {
+    fn mount(&self) -> Result<(), String> {
         sh(&format!(
             "mount -o loop {} {}",
             self.image().display(),
-            self.mounted().display()
+            self.mount_point().display()
         ))
     }
 
     /// Copies the disk as it is at one moment. The kernel can write even while the writer is frozen, and a copy takes
     /// time. If the disk equals the finished copy, the copy shows the state of one moment.
-    fn copy(&self) {
-        let image = self.image();
-        let (image, copy) = (image.display(), image.with_extension("img.cut"));
+    fn take_snapshot(&self) {
+        let image = self.image().display().to_string();
         kctl_tests::until("the disk to stop changing", || {
-            sh(&format!("cp --sparse=always {image} {}", copy.display())).unwrap();
-            sh(&format!("cmp -s {image} {}", copy.display())).ok()
+            sh(&format!("cp --sparse=always {image} {image}.cut")).unwrap();
+            sh(&format!("cmp -s {image} {image}.cut")).ok()
         });
     }
 
     /// Replaces the disk by the copy.
-    fn swap(&self) {
-        sh(&format!("umount {}", self.mounted().display())).unwrap();
+    fn restore_snapshot(&self) {
+        sh(&format!("umount {}", self.mount_point().display())).unwrap();
         fs::rename(self.dir.path().join("disk.img.cut"), self.image()).unwrap();
-        self.on().unwrap();
+        self.mount().unwrap();
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        let _gone = sh(&format!("umount -l {}", self.mounted().display()));
+        let _ = sh(&format!("umount -l {}", self.mount_point().display()));
     }
 }
 
-/// Members in a process of their own. They print the counters that they found, and then each acknowledged one.
-struct Writer {
+/// Members in a process of their own. It prints `found NODE COUNTER` for each counter on the disk,
+/// then `ready`, and then `acknowledged NODE COUNTER` for each write.
+struct MemberProcess {
     process: Child,
     lines: Arc<Mutex<Vec<String>>>,
     reader: Option<std::thread::JoinHandle<()>>,
 }
 
-fn read(stdout: ChildStdout, lines: Arc<Mutex<Vec<String>>>) {
+fn collect_lines(stdout: ChildStdout, lines: Arc<Mutex<Vec<String>>>) {
     for line in BufReader::new(stdout).lines().map_while(Result::ok) {
         lines.lock().unwrap().push(line);
     }
 }
 
-impl Writer {
+impl MemberProcess {
+    /// `mutant` names a planted bug to switch on, or is empty.
     fn start(dir: &Path, addresses: &[String], mutant: &str) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args([
@@ -136,8 +138,8 @@ impl Writer {
             "--nocapture",
         ]);
         command
-            .env(DIR, dir)
-            .env(ADDRESSES, addresses.join(","))
+            .env(DIR_VARIABLE, dir)
+            .env(ADDRESSES_VARIABLE, addresses.join(","))
             .env("KCTL_MUTANT", mutant);
         let mut process = command
             .stdout(Stdio::piped())
@@ -146,8 +148,10 @@ impl Writer {
             .unwrap();
         let stdout = process.stdout.take().unwrap();
         let lines = Arc::new(Mutex::new(Vec::new()));
-        let kept = lines.clone();
-        let reader = Some(std::thread::spawn(move || read(stdout, kept)));
+        let shared_lines = lines.clone();
+        let reader = Some(std::thread::spawn(move || {
+            collect_lines(stdout, shared_lines)
+        }));
         Self {
             process,
             lines,
@@ -167,14 +171,14 @@ impl Writer {
                 continue;
             };
             if first == word {
-                let known = counters.entry(node.to_owned()).or_default();
-                *known = boot.parse::<u64>().unwrap().max(*known);
+                let highest = counters.entry(node.to_owned()).or_default();
+                *highest = boot.parse::<u64>().unwrap().max(*highest);
             }
         }
         counters
     }
 
-    fn said(&self, start: &str) -> usize {
+    fn count_lines(&self, start: &str) -> usize {
         self.lines
             .lock()
             .unwrap()
@@ -183,9 +187,10 @@ impl Writer {
             .count()
     }
 
-    fn end(mut self) -> Counters {
-        let _gone = self.process.kill();
-        let _gone = self.process.wait();
+    /// Kills the process, and returns the counters that it acknowledged.
+    fn kill(mut self) -> Counters {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
         // Its last lines are still in the pipe.
         self.reader.take().unwrap().join().unwrap();
         self.counters("acknowledged")
@@ -194,49 +199,55 @@ impl Writer {
 
 /// Cuts the power `cuts` times. Returns the number of acknowledged counters, or an error if one was lost or the members
 /// did not start again.
-fn cut_again_and_again(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String> {
+fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String> {
     let addresses = Members::free_addresses(3);
-    let mut promised = Counters::new();
+    let mut acknowledged = Counters::new();
     for cut in 0..=cuts {
-        let mut writer = Writer::start(&disk.mounted(), &addresses, mutant);
+        let mut members = MemberProcess::start(&disk.mount_point(), &addresses, mutant);
         kctl_tests::until("the members to start", || {
-            (writer.said("ready") > 0 || writer.has_ended()).then_some(())
+            (members.count_lines("ready") > 0 || members.has_ended()).then_some(())
         });
-        if writer.said("ready") == 0 {
-            let words = writer.lines.lock().unwrap().join("\n");
-            return Err(format!("the members do not start after cut {cut}: {words}"));
+        if members.count_lines("ready") == 0 {
+            let output = members.lines.lock().unwrap().join("\n");
+            return Err(format!(
+                "the members do not start after cut {cut}: {output}"
+            ));
         }
-        let found = writer.counters("found");
-        let lost = promised
+
+        // Every write that was acknowledged before the last cut must be on the disk.
+        let recovered = members.counters("found");
+        let lost = acknowledged
             .iter()
-            .find(|(node, boot)| found.get(*node).is_none_or(|f| f < boot));
+            .find(|(node, boot)| recovered.get(*node).is_none_or(|f| f < boot));
         if let Some((node, boot)) = lost {
-            let now = found.get(node);
+            let now = recovered.get(node);
             return Err(format!(
                 "{node} was acknowledged at {boot} and is at {now:?} after cut {cut}"
             ));
         }
         if cut == cuts {
-            writer.end();
+            members.kill();
             break;
         }
+
+        // Let the members write for a while, then cut the power.
         kctl_tests::until("acknowledgements", || {
-            assert!(!writer.has_ended(), "{:?}", writer.lines.lock().unwrap());
-            (writer.said("acknowledged") >= BETWEEN).then_some(())
+            assert!(!members.has_ended(), "{:?}", members.lines.lock().unwrap());
+            (members.count_lines("acknowledged") >= WRITES_BETWEEN_CUTS).then_some(())
         });
-        hold(&writer.process.id().into());
-        disk.copy();
-        promised = writer.end();
-        disk.swap();
+        hold(&members.process.id().into());
+        disk.take_snapshot();
+        acknowledged = members.kill();
+        disk.restore_snapshot();
     }
-    Ok(promised.len())
+    Ok(acknowledged.len())
 }
 
-fn disk() -> Option<Disk> {
+fn disk_or_skip() -> Option<Disk> {
     match Disk::new() {
         Ok(disk) => Some(disk),
-        Err(why) => {
-            skip(why);
+        Err(reason) => {
+            skip(reason);
             None
         }
     }
@@ -244,39 +255,42 @@ fn disk() -> Option<Disk> {
 
 #[test]
 fn acknowledged_writes_survive_power_cuts_of_all_members() {
-    let Some(disk) = disk() else { return };
+    let Some(disk) = disk_or_skip() else { return };
     let cuts = number("KCTL_TEST_CUTS", 20);
-    let counters = cut_again_and_again(&disk, cuts, "").unwrap();
+    let counters = run_power_cuts(&disk, cuts, "").unwrap();
     println!("{cuts} cuts, {counters} counters acknowledged before the last one, none lost");
 }
 
 #[cfg(debug_assertions)]
 #[test]
 fn a_store_that_does_not_sync_loses_acknowledged_writes() {
-    let Some(disk) = disk() else { return };
-    let found = cut_again_and_again(
+    let Some(disk) = disk_or_skip() else { return };
+    let outcome = run_power_cuts(
         &disk,
         number("KCTL_TEST_CUTS", 20),
         kctl_shared::mutant::Mutant::NoFdatasync.name(),
     );
-    println!("without syncing: {}", found.as_ref().unwrap_err());
+    println!("without syncing: {}", outcome.as_ref().unwrap_err());
 }
 
-/// Not a test, but the process that [`Writer`] starts.
+/// Not a test, but the process that [`MemberProcess`] starts.
 #[test]
 #[ignore = "a part of the other tests here"]
 fn members_in_a_process_of_their_own() {
-    let (Ok(dir), Ok(addresses)) = (std::env::var(DIR), std::env::var(ADDRESSES)) else {
+    let (Ok(dir), Ok(addresses)) = (
+        std::env::var(DIR_VARIABLE),
+        std::env::var(ADDRESSES_VARIABLE),
+    ) else {
         return;
     };
     let addresses: Vec<_> = addresses.split(',').map(str::to_owned).collect();
     tokio::runtime::Runtime::new()
         .unwrap()
-        .block_on(write(Path::new(&dir), &addresses));
+        .block_on(run_members(Path::new(&dir), &addresses));
 }
 
 /// Prints a line with a single write, so that the pipe never has half a line.
-fn say(line: &str) {
+fn print_line(line: &str) {
     std::io::stdout()
         .write_all(format!("{line}\n").as_bytes())
         .unwrap();
@@ -294,19 +308,21 @@ fn register(node: u64, boot: u64) -> Change {
     }
 }
 
-async fn write(dir: &Path, addresses: &[String]) {
+/// Starts the members, prints the stored counters, and raises them until the process is killed.
+async fn run_members(dir: &Path, addresses: &[String]) {
     // A snapshot every 100 entries, so that cuts also hit snapshots and purges.
     let mut members = Members::at(dir, addresses, 100);
     if let Err(fault) = members.start_all().await {
-        return say(&format!("{fault}"));
+        return print_line(&format!("{fault}"));
     }
+
     let leader = members.confirmed_leader().await;
     let found: Vec<_> =
         leader.with_state(|s| s.nodes.iter().map(|(id, n)| (id.clone(), n.boot)).collect());
-    found
-        .iter()
-        .for_each(|(node, boot)| say(&format!("found {node} {boot}")));
-    say("ready");
+    for (node, boot) in &found {
+        print_line(&format!("found {node} {boot}"));
+    }
+    print_line("ready");
     let first = found.iter().map(|(_, boot)| *boot).max().unwrap_or(0) + 1;
     let tasks = (0..WRITERS).map(|writer| {
         let leader = leader.clone();
@@ -315,14 +331,15 @@ async fn write(dir: &Path, addresses: &[String]) {
                 // Each node has one writer, so that its counters are acknowledged in order.
                 for node in (writer..NODES).step_by(WRITERS as usize) {
                     match leader.propose(vec![register(node, boot)]).await.as_deref() {
-                        Ok([Ok(_)]) => say(&format!("acknowledged n{node} {boot}")),
-                        other => say(&format!("refused n{node}: {other:?}")),
+                        Ok([Ok(_)]) => print_line(&format!("acknowledged n{node} {boot}")),
+                        other => print_line(&format!("refused n{node}: {other:?}")),
                     }
                 }
             }
         })
     });
     let tasks: Vec<_> = tasks.collect();
+
     for task in tasks {
         drop(task.await);
     }

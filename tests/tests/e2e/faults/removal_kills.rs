@@ -16,46 +16,53 @@ use serde_json::{Value, json};
 
 const NAME: &str = "tough";
 const NODES: usize = 8;
-const MOMENTS_MS: u64 = 900;
+/// The longest wait before a kill.
+const MAX_KILL_DELAY_MS: u64 = 900;
 /// One node at a time, so that many kills fit into one removal.
-const SLOWLY: [&str; 4] = ["--waves", "1,25%,50%,75%,100%", "--max-parallel", "1"];
+const ONE_NODE_AT_A_TIME: [&str; 4] = ["--waves", "1,25%,50%,75%,100%", "--max-parallel", "1"];
 
 /// The number of the plugin's entities, if the node's Admin API answers.
-fn references(cluster: &Cluster, node: &Value) -> Option<usize> {
+fn count_entities(cluster: &Cluster, node: &Value) -> Option<usize> {
     Some(cluster.entities(node, NAME)?.len())
 }
 
 /// Checks all nodes once. No files may be deleted while any node lists or runs the plugin, and no node may drop the
 /// plugin while an entity of it exists.
-fn look(cluster: &Cluster, nodes: &[Value], watched: &[NodeInvariants]) -> Result<(), String> {
-    watched.iter().try_for_each(|node| {
+fn check_removal_order(
+    cluster: &Cluster,
+    nodes: &[Value],
+    invariants: &[NodeInvariants],
+) -> Result<(), String> {
+    invariants.iter().try_for_each(|node| {
         node.look()
             .map_err(|e| format!("{}: {e}", node.conf.display()))
     })?;
+
     // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
-    let gone = nodes.iter().find(|n| cluster.files(n, NAME).is_empty());
-    let listed = nodes.iter().find(|n| cluster.directive(n).contains(NAME));
-    let running = nodes.iter().find(|n| cluster.loaded(n, NAME).is_some());
-    if let (Some(gone), Some(other)) = (gone, listed.or(running)) {
+    let purged_node = nodes.iter().find(|n| cluster.files(n, NAME).is_empty());
+    let listing_node = nodes.iter().find(|n| cluster.directive(n).contains(NAME));
+    let running_node = nodes.iter().find(|n| cluster.loaded(n, NAME).is_some());
+    if let (Some(purged_node), Some(other)) = (purged_node, listing_node.or(running_node)) {
         return Err(format!(
             "{} has no files of the plugin while {} lists or runs it",
-            gone["id"], other["id"]
+            purged_node["id"], other["id"]
         ));
     }
-    let dropped = nodes.iter().find(|n| !cluster.directive(n).contains(NAME));
-    if let Some(dropped) = dropped
-        && let Some(left @ 1..) = nodes.iter().find_map(|n| references(cluster, n))
+
+    let disabled_node = nodes.iter().find(|n| !cluster.directive(n).contains(NAME));
+    if let Some(disabled_node) = disabled_node
+        && let Some(left @ 1..) = nodes.iter().find_map(|n| count_entities(cluster, n))
     {
         return Err(format!(
             "{} dropped the plugin while it has {left} entities",
-            dropped["id"]
+            disabled_node["id"]
         ));
     }
     Ok(())
 }
 
 /// Kills one process, or sometimes all members at once. Returns the number of killed processes.
-fn kill_some(cluster: &Cluster, dice: &mut Dice) -> u64 {
+fn kill_random_processes(cluster: &Cluster, rng: &mut Dice) -> u64 {
     let dev = cluster.dev();
     let pids = |list: &str, key: &str| -> Vec<Value> {
         let all = dev[list].as_array().unwrap().iter().map(|p| p[key].clone());
@@ -64,53 +71,64 @@ fn kill_some(cluster: &Cluster, dice: &mut Dice) -> u64 {
     };
     let members = pids("members", "pid");
     let agents = pids("nodes", "agent_pid");
-    let victims = match dice.below(12) {
+
+    // Of 12 kills, one hits all members, four hit one member, and the others hit an agent.
+    let victims = match rng.below(12) {
         0 => members,
-        1..=4 if !members.is_empty() => vec![dice.pick(&members).clone()],
+        1..=4 if !members.is_empty() => vec![rng.pick(&members).clone()],
         _ if agents.is_empty() => return 0,
-        _ => vec![dice.pick(&agents).clone()],
+        _ => vec![rng.pick(&agents).clone()],
     };
     victims.iter().for_each(kill);
     victims.len() as u64
 }
 
+/// Configures the plugin once globally, and on two services.
+fn create_entities(cluster: &Cluster) {
+    let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
+    let post = |path: &str, body| {
+        request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
+    };
+    for n in 0..3 {
+        // The service may exist from an earlier round, so any status will do.
+        post(
+            "/services",
+            json!({"name": format!("s{n}"), "url": "http://127.0.0.1:9"}),
+        );
+
+        let path = if n == 0 {
+            "/plugins".to_owned()
+        } else {
+            format!("/services/s{n}/plugins")
+        };
+        let config = json!({"header": format!("x-{n}")});
+        let entity = json!({"name": NAME, "config": config, "instance_name": format!("i{n}")});
+        let (status, answer) = post(&path, entity);
+        assert_eq!(status, 201, "{answer}");
+    }
+}
+
 #[test]
 fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
-    let kills = number("KCTL_TEST_KILLS", 30);
-    let (mut dice, seed) = Dice::seeded();
-    let again = format!(
-        "KCTL_TEST_KILLS={kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::removal_kills::/)'"
+    let wanted_kills = number("KCTL_TEST_KILLS", 30);
+    let (mut rng, seed) = Dice::seeded();
+    let replay_command = format!(
+        "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::removal_kills::/)'"
     );
-    println!("{again}");
+    println!("{replay_command}");
     let cluster = Cluster::start(3, NODES);
     let source = plugins::good(cluster.temp(), NAME, "1.0.0");
     let releases: [Files; 1] = [plugins::files(&source, NAME)];
     let done = AtomicBool::new(false);
-    let looks = AtomicUsize::new(0);
-    let mut killed = 0;
-    while killed < kills {
-        assert_eq!(cluster.install(&source).code, 0, "{again}");
-        for n in 0..3 {
-            let body = json!({"name": NAME, "config": {"header": format!("x-{n}")}, "instance_name": format!("i{n}")});
-            let path = if n == 0 {
-                "/plugins".to_owned()
-            } else {
-                format!("/services/s{n}/plugins")
-            };
-            let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
-            let service = json!({"name": format!("s{n}"), "url": "http://127.0.0.1:9"});
-            let _exists = request(
-                reqwest::Method::POST,
-                &format!("{admin}/services"),
-                Some(service),
-            )
-            .unwrap();
-            let (code, answer) =
-                request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap();
-            assert_eq!(code, 201, "{answer}");
-        }
+    let check_count = AtomicUsize::new(0);
+    let mut kill_count = 0;
+    while kill_count < wanted_kills {
+        assert_eq!(cluster.install(&source).code, 0, "{replay_command}");
+        create_entities(&cluster);
+
+        // One thread checks the order, while this one removes the plugin and kills processes.
         let nodes = cluster.nodes();
-        let watched: Vec<_> = nodes
+        let invariants: Vec<_> = nodes
             .iter()
             .map(|n| NodeInvariants::new(n, NAME, &releases))
             .collect();
@@ -118,45 +136,65 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
         let id = std::thread::scope(|threads| {
             let watcher = threads.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
-                    look(&cluster, &nodes, &watched)
-                        .unwrap_or_else(|wrong| panic!("{wrong}\n{again}"));
-                    looks.fetch_add(1, Ordering::Relaxed);
+                    check_removal_order(&cluster, &nodes, &invariants)
+                        .unwrap_or_else(|violation| panic!("{violation}\n{replay_command}"));
+                    check_count.fetch_add(1, Ordering::Relaxed);
                 }
             });
             let args = ["plugin", "remove", NAME, "--yes", "--all-nodes", "--detach"];
-            let ran = cluster.kctl(&[&args[..], &SLOWLY].concat());
-            assert_eq!(ran.code, 0, "{ran:?}\n{again}");
-            let id = ran.out.trim().to_owned();
-            let before = killed;
-            let mut died = 0;
-            while killed < kills && !watcher.is_finished() {
+            let output = cluster.kctl(&[&args[..], &ONE_NODE_AT_A_TIME].concat());
+            assert_eq!(output.code, 0, "{output:?}\n{replay_command}");
+            let id = output.out.trim().to_owned();
+            let kills_before = kill_count;
+            while kill_count < wanted_kills && !watcher.is_finished() {
                 // A random moment, so there is no condition to wait for.
-                std::thread::sleep(Duration::from_millis(dice.below(MOMENTS_MS)));
+                std::thread::sleep(Duration::from_millis(rng.below(MAX_KILL_DELAY_MS)));
                 let status = cluster.kctl(&["operation", "status", &id, "-o", "json"]);
                 if status.out.contains("\"Succeeded\"") {
                     break;
                 }
-                died += kill_some(&cluster, &mut dice);
-                killed = before + died;
+                kill_count += kill_random_processes(&cluster, &mut rng);
             }
-            let view = cluster.wait_ended(&id);
+            let operation = cluster.wait_ended(&id);
             done.store(true, Ordering::Relaxed);
             assert!(
                 watcher.join().is_ok(),
-                "see the panic of the watcher\n{again}"
+                "see the panic of the watcher\n{replay_command}"
             );
-            assert_eq!(view["phase"], "Succeeded", "{view:#}\n{again}");
-            println!("{died} processes killed during one removal");
+            assert_eq!(
+                operation["phase"], "Succeeded",
+                "{operation:#}\n{replay_command}"
+            );
+            println!(
+                "{} processes killed during one removal",
+                kill_count - kills_before
+            );
             id
         });
+
+        // The removal is complete despite the kills.
         for node in cluster.nodes() {
-            assert!(cluster.files(&node, NAME).is_empty(), "{id} {again}");
-            assert!(!cluster.directive(&node).contains(NAME), "{id} {again}");
-            assert_eq!(cluster.loaded(&node, NAME), None, "{id} {again}");
-            assert_eq!(references(&cluster, &node), Some(0), "{id} {again}");
+            assert!(
+                cluster.files(&node, NAME).is_empty(),
+                "{id} {replay_command}"
+            );
+            assert!(
+                !cluster.directive(&node).contains(NAME),
+                "{id} {replay_command}"
+            );
+            assert_eq!(cluster.loaded(&node, NAME), None, "{id} {replay_command}");
+            assert_eq!(
+                count_entities(&cluster, &node),
+                Some(0),
+                "{id} {replay_command}"
+            );
         }
     }
-    let looks = looks.load(Ordering::Relaxed);
-    assert!(looks > 20, "only {looks} checks\n{again}");
-    println!("{killed} processes killed, {looks} checks of {NODES} nodes");
+
+    let check_count = check_count.load(Ordering::Relaxed);
+    assert!(
+        check_count > 20,
+        "only {check_count} checks\n{replay_command}"
+    );
+    println!("{kill_count} processes killed, {check_count} checks of {NODES} nodes");
 }

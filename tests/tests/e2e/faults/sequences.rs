@@ -1,4 +1,8 @@
-//! Random sequences of a user's commands, through the real executable. After each, clients must get what a model says.
+//! Runs random sequences of a user's commands through the real executable.
+//!
+//! A *script* names a setup of Kong and the commands. After each command, Kong's clients must get
+//! the answers that a model predicts, and the other invariants of [`checks`] must hold. A script
+//! that fails is shrunk, and printed in a form that can be run again.
 //!
 //! To add a command, give it a word in [`script`], its rules in [`model`], and its command line in [`user`].
 
@@ -21,39 +25,39 @@ use user::User;
 /// The length of the sequences with fixed seeds.
 const COMMANDS: usize = 12;
 
-/// A script that broke a law.
+/// A script that broke an invariant.
 struct Failure {
     /// It ends with the command that failed.
     script: Script,
     /// The command lines of each command.
-    typed: Vec<Vec<String>>,
-    /// Its first line names the law.
+    command_lines: Vec<Vec<String>>,
+    /// The panic message. Its first line names the invariant.
     message: String,
 }
 
 impl Failure {
-    fn is_like(&self, other: &Self) -> bool {
+    fn has_same_cause(&self, other: &Self) -> bool {
         self.script.commands.last() == other.script.commands.last()
             && self.message.lines().next() == other.message.lines().next()
     }
 }
 
-fn play(script: &Script) -> Result<(), Failure> {
+fn run_script(script: &Script) -> Result<(), Failure> {
     let mut user = User::of(script.setup);
-    let mut typed = Vec::new();
+    let mut command_lines = Vec::new();
     for command in &script.commands {
         let outcome = catch_unwind(AssertUnwindSafe(|| user.run(*command)));
-        typed.push(user.take_command_lines());
+        command_lines.push(user.take_command_lines());
         if let Err(panic) = outcome {
             user.gateway.print_logs();
             let script = Script {
                 setup: script.setup,
-                commands: script.commands[..typed.len()].to_vec(),
+                commands: script.commands[..command_lines.len()].to_vec(),
             };
             let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             return Err(Failure {
                 script,
-                typed,
+                command_lines,
                 message,
             });
         }
@@ -63,18 +67,18 @@ fn play(script: &Script) -> Result<(), Failure> {
 
 /// Leaves commands out while the script still fails in the same way. Each try needs a new gateway, so their number is limited.
 fn shrink(mut failure: Failure) -> Failure {
-    let mut tried = Vec::new();
+    let mut rejected_scripts = Vec::new();
     for _ in 0..number("KCTL_TEST_SHRINKS", 6) {
         let Some(shorter) = failure
             .script
-            .shortenings()
-            .find(|script| !tried.contains(script))
+            .shrink_candidates()
+            .find(|script| !rejected_scripts.contains(script))
         else {
             break;
         };
-        match play(&shorter) {
-            Err(again) if again.is_like(&failure) => failure = again,
-            _ => tried.push(shorter),
+        match run_script(&shorter) {
+            Err(new_failure) if new_failure.has_same_cause(&failure) => failure = new_failure,
+            _ => rejected_scripts.push(shorter),
         }
     }
     failure
@@ -84,7 +88,7 @@ fn assert_passes(script: &Script) {
     if script.setup.language == Language::Go && !go::can_build() {
         return;
     }
-    let Err(failure) = play(script) else {
+    let Err(failure) = run_script(script) else {
         return println!(
             "{} commands passed on: {}",
             script.commands.len(),
@@ -94,11 +98,11 @@ fn assert_passes(script: &Script) {
 
     let Failure {
         script,
-        typed,
+        command_lines,
         message,
     } = shrink(failure);
     let mut text = script.setup.to_string();
-    for (command, lines) in script.commands.iter().zip(typed) {
+    for (command, lines) in script.commands.iter().zip(command_lines) {
         text += &format!("\n{:18} # {}", command.as_str(), lines.join("; "));
     }
     panic!(
@@ -117,12 +121,12 @@ macro_rules! fixed_seeds {
 }
 
 fixed_seeds! {
-    seed_0_keeps_the_laws: 0,
-    seed_1_keeps_the_laws: 1,
-    seed_2_keeps_the_laws: 2,
-    seed_3_keeps_the_laws: 3,
-    seed_4_keeps_the_laws: 4,
-    seed_5_keeps_the_laws: 5,
+    seed_0_keeps_the_invariants: 0,
+    seed_1_keeps_the_invariants: 1,
+    seed_2_keeps_the_invariants: 2,
+    seed_3_keeps_the_invariants: 3,
+    seed_4_keeps_the_invariants: 4,
+    seed_5_keeps_the_invariants: 5,
 }
 
 #[test]
@@ -139,10 +143,9 @@ fn an_upgrade_does_not_begin_at_the_limit_on_old_workers() {
         "postgres cluster lua few-routes websockets install set-key install install install",
     );
     let mut user = User::of(script.setup);
-    script
-        .commands
-        .into_iter()
-        .for_each(|command| user.run(command));
+    for command in script.commands {
+        user.run(command);
+    }
     user.assert_change_waits_for_old_workers();
 }
 
@@ -166,7 +169,7 @@ fn a_value_that_an_undo_drops_returns_with_its_field() {
 
 #[test]
 #[ignore = "takes long; tests/soak runs it"]
-fn many_seeds_keep_the_laws() {
+fn many_seeds_keep_the_invariants() {
     let first = number("KCTL_TEST_SEED", 0);
     let length = number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
     for seed in first..first + number("KCTL_TEST_SEQUENCES", 40) {
@@ -177,7 +180,7 @@ fn many_seeds_keep_the_laws() {
 
 #[test]
 #[ignore = "needs KCTL_TEST_SCRIPT"]
-fn a_given_script_keeps_the_laws() {
+fn a_given_script_keeps_the_invariants() {
     assert_passes(&Script::parse(
         &std::env::var("KCTL_TEST_SCRIPT").expect("KCTL_TEST_SCRIPT"),
     ));

@@ -1,4 +1,5 @@
-//! A Kong with more than kctl's tables know: a fourth number in its version, another bundled plugin, more modules.
+//! A distribution of Kong, such as Kong Enterprise, that has more than kctl's built-in tables list:
+//! a fourth number in its version, more bundled plugins, and more Lua modules.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,11 +9,14 @@ use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::output::wait_for_status;
+
 const VERSION: &str = "3.9.1.2";
-const PAID: &str = "rate-limiting-advanced";
+/// A plugin that only Kong Enterprise bundles.
+const PAID_PLUGIN: &str = "rate-limiting-advanced";
 
 /// `None` if the tests run with a real Kong.
-fn enterprise(nodes: usize) -> Option<Cluster> {
+fn start_enterprise_cluster(nodes: usize) -> Option<Cluster> {
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         skip("it needs the stand-in, which plays Kong Enterprise");
         return None;
@@ -25,27 +29,18 @@ fn enterprise(nodes: usize) -> Option<Cluster> {
 }
 
 /// Installs a plugin, and checks that neither the status nor a doctor finds anything.
-fn needs_no_attention(cluster: &Cluster) {
+fn assert_needs_no_attention(cluster: &Cluster) {
     cluster
         .install(&plugins::good(cluster.temp(), "mine", "1.0.0"))
         .ok();
 
-    until("a calm status", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("Nothing needs attention")
-            .then_some(())
-    });
+    wait_for_status(cluster, "Nothing needs attention");
     for node in cluster.nodes() {
-        let view = cluster.json(&["node", "get", text(&node, "id")]);
-        assert_eq!(
-            (text(&view, "kong_version"), &view["found"]),
-            (VERSION, &json!([])),
-            "{view}"
-        );
+        let details = cluster.json(&["node", "get", text(&node, "id")]);
+        assert_eq!(text(&details, "kong_version"), VERSION, "{details}");
+        assert_eq!(details["found"], json!([]), "{details}");
 
-        let place = [
+        let kong_flags = [
             "--conf",
             text(&node, "conf"),
             "--prefix",
@@ -54,35 +49,43 @@ fn needs_no_attention(cluster: &Cluster) {
             text(&node, "kong"),
         ];
         let doctor = cluster
-            .kctl(&[&["doctor", "--local"][..], &place].concat())
+            .kctl(&[&["doctor", "--local"][..], &kong_flags].concat())
             .ok();
-        assert!(!doctor.contains(PAID), "{doctor}");
+        assert!(!doctor.contains(PAID_PLUGIN), "{doctor}");
     }
 }
 
 #[test]
 fn a_paid_plugin_in_the_database_needs_no_attention() {
-    let Some(cluster) = enterprise(2) else { return };
+    let Some(cluster) = start_enterprise_cluster(2) else {
+        return;
+    };
     let nodes = cluster.nodes();
     let url = format!("{}/plugins", text(&nodes[0], "admin"));
     assert_eq!(
-        request(reqwest::Method::POST, &url, Some(json!({ "name": PAID })))
-            .unwrap()
-            .0,
+        request(
+            reqwest::Method::POST,
+            &url,
+            Some(json!({ "name": PAID_PLUGIN }))
+        )
+        .unwrap()
+        .0,
         201
     );
     reshape(&nodes[1], &[("admin_listen", "off")]);
 
-    needs_no_attention(&cluster);
+    assert_needs_no_attention(&cluster);
 }
 
 #[test]
 fn a_paid_plugin_in_the_declarative_file_needs_no_attention() {
-    let Some(cluster) = enterprise(2) else { return };
+    let Some(cluster) = start_enterprise_cluster(2) else {
+        return;
+    };
     let file = cluster.temp().join("kong.yml");
     fs::write(
         &file,
-        format!("_format_version: '3.0'\nplugins:\n- name: {PAID}\n"),
+        format!("_format_version: '3.0'\nplugins:\n- name: {PAID_PLUGIN}\n"),
     )
     .unwrap();
     let without_database = [
@@ -96,11 +99,11 @@ fn a_paid_plugin_in_the_declarative_file_needs_no_attention() {
         &[&without_database[..], &[("admin_listen", "off")]].concat(),
     );
 
-    needs_no_attention(&cluster);
+    assert_needs_no_attention(&cluster);
 }
 
 /// Gives the node's Kong a directory with these modules on its own search path.
-fn ship(cluster: &Cluster, node: &Value, modules: &[&str]) {
+fn add_modules_to_kong(cluster: &Cluster, node: &Value, modules: &[&str]) {
     let root = cluster.temp().join("shipped");
     for file in modules.iter().map(|module| root.join(module)) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -125,8 +128,10 @@ fn ship(cluster: &Cluster, node: &Value, modules: &[&str]) {
 
 #[test]
 fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
-    let Some(cluster) = enterprise(1) else { return };
-    let handler = format!("kong/plugins/{PAID}/handler.lua");
+    let Some(cluster) = start_enterprise_cluster(1) else {
+        return;
+    };
+    let handler = format!("kong/plugins/{PAID_PLUGIN}/handler.lua");
     let modules = [
         "kong/meta.lua",
         "kong/db/schema/typedefs.lua",
@@ -134,8 +139,8 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
         "resty/kafka.lua",
         &handler,
     ];
-    ship(&cluster, &cluster.nodes()[0], &modules);
-    let library = |module: &str| {
+    add_modules_to_kong(&cluster, &cluster.nodes()[0], &modules);
+    let write_library = |module: &str| {
         let root = cluster.temp().join(module);
         fs::create_dir_all(&root).unwrap();
         fs::write(root.join("m.lua"), "return {}").unwrap();
@@ -146,29 +151,34 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
         fs::write(root.join("library-1.0-1.rockspec"), rockspec).unwrap();
         root.display().to_string()
     };
-    let plan = |name: &str, code: &str, more: &[&str]| {
+    let dry_run_install = |name: &str, code: &str, extra_args: &[&str]| {
         let source = plugins::with_code(cluster.temp(), name, "1.0.0", code);
         cluster.kctl(
             &[
                 &["plugin", "install", source.to_str().unwrap()],
-                more,
+                extra_args,
                 &["--all-nodes", "--dry-run"],
             ]
             .concat(),
         )
     };
 
-    let is_missed = |name: &str| {
-        plan(name, &format!("require 'kong.tools.{name}'"), &[])
+    // A plugin may require the modules that the node reports, and no others.
+    let is_module_missing = |name: &str| {
+        dry_run_install(name, &format!("require 'kong.tools.{name}'"), &[])
             .err
             .contains("not found")
     };
-    until("the node's modules", || (!is_missed("paid")).then_some(()));
-    assert!(is_missed("unpaid"));
-    plan("brings", "", &[&library("resty.kafka")])
+    until("the node's modules", || {
+        (!is_module_missing("paid")).then_some(())
+    });
+    assert!(is_module_missing("unpaid"));
+
+    // It may not replace one of them, or a bundled plugin.
+    dry_run_install("brings", "", &[&write_library("resty.kafka")])
         .fails_with("Kong 3.9.1.2 has the module resty.kafka");
-    plan("brings", "", &[&library("resty.kafka.more")]).ok();
-    plan(PAID, "", &[]).fails_with("PLUGIN_BUNDLED");
+    dry_run_install("brings", "", &[&write_library("resty.kafka.more")]).ok();
+    dry_run_install(PAID_PLUGIN, "", &[]).fails_with("PLUGIN_BUNDLED");
 
     // The leader checks too, whatever Kong the command assumes.
     let source = plugins::good(cluster.temp(), "brings", "1.0.0");
@@ -176,7 +186,7 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
         "plugin",
         "install",
         source.to_str().unwrap(),
-        &library("resty.kafka"),
+        &write_library("resty.kafka"),
         "--kong",
         "3.9",
         "--all-nodes",

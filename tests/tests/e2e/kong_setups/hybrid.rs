@@ -1,4 +1,6 @@
 //! Kong's hybrid mode: a control plane and its data planes, in one group and in two.
+//!
+//! In this file, "control plane" means the Kong with that role, not kctl's members.
 
 use std::fs;
 
@@ -12,43 +14,73 @@ use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_
 use kctl_tests::{go, plugins, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::exit_code;
+use crate::fixtures::output::{assert_contains, wait_for_status};
+
 /// Where the control plane listens for data planes: the address of its proxy, because a control plane has none.
-fn outlet(control: &Value) -> &str {
+fn cluster_address(control: &Value) -> &str {
     text(control, "proxy").strip_prefix("http://").unwrap()
 }
 
 /// Paths of the certificate and the key that all nodes of a hybrid cluster share.
-type Pair = [String; 2];
+type CertificateFiles = [String; 2];
 
-fn new_pair(cluster: &Cluster, node: &Value) -> Pair {
-    let pair =
+fn generate_certificate(cluster: &Cluster, node: &Value) -> CertificateFiles {
+    let certificate =
         ["cluster.crt", "cluster.key"].map(|file| cluster.temp().join(file).display().to_string());
-    let said = kong(node, &["hybrid", "gen_cert", &pair[0], &pair[1]]);
-    assert!(said.contains("Successfully generated"), "{said}");
-    pair
+    let kong_output = kong(
+        node,
+        &["hybrid", "gen_cert", &certificate[0], &certificate[1]],
+    );
+    assert!(
+        kong_output.contains("Successfully generated"),
+        "{kong_output}"
+    );
+    certificate
 }
 
-pub fn make_control(cluster: &Cluster, node: &Value) -> Pair {
-    let pair = new_pair(cluster, node);
-    let lines = [("role", "control_plane"), ("cluster_listen", outlet(node))];
-    reshape(node, &[&lines[..], &secured(&pair)].concat());
-    pair
+/// Restarts the node's Kong as a control plane. Returns the certificate for its data planes.
+pub fn make_control_plane(cluster: &Cluster, node: &Value) -> CertificateFiles {
+    let certificate = generate_certificate(cluster, node);
+    let lines = [
+        ("role", "control_plane"),
+        ("cluster_listen", cluster_address(node)),
+    ];
+    reshape(
+        node,
+        &[&lines[..], &certificate_settings(&certificate)].concat(),
+    );
+    certificate
 }
 
-fn secured([certificate, key]: &Pair) -> [(&str, &str); 2] {
+fn certificate_settings([certificate, key]: &CertificateFiles) -> [(&str, &str); 2] {
     [("cluster_cert", certificate), ("cluster_cert_key", key)]
 }
 
-pub fn make_data(node: &Value, control: &Value, pair: &Pair, more: &[(&str, &str)]) {
+/// Restarts the node's Kong as a data plane of `control`.
+pub fn make_data_plane(
+    node: &Value,
+    control: &Value,
+    certificate: &CertificateFiles,
+    extra_settings: &[(&str, &str)],
+) {
     let lines = [
         ("role", "data_plane"),
         ("database", "off"),
-        ("cluster_control_plane", outlet(control)),
+        ("cluster_control_plane", cluster_address(control)),
     ];
-    reshape(node, &[&lines[..], &secured(pair), more].concat());
+    reshape(
+        node,
+        &[
+            &lines[..],
+            &certificate_settings(certificate),
+            extra_settings,
+        ]
+        .concat(),
+    );
 }
 
-pub fn until_known(control: &Value, count: usize) {
+pub fn wait_for_data_planes(control: &Value, count: usize) {
     let url = format!("{}/clustering/data-planes", text(control, "admin"));
     until("the control plane to know its data planes", || {
         let (_, planes) = get(&url).ok()?;
@@ -60,15 +92,15 @@ pub fn until_known(control: &Value, count: usize) {
 fn a_hybrid_cluster_can_be_one_group() {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let pair = make_control(&cluster, &nodes[0]);
-    make_data(
+    let certificate = make_control_plane(&cluster, &nodes[0]);
+    make_data_plane(
         &nodes[1],
         &nodes[0],
-        &pair,
+        &certificate,
         &[("cluster_dp_labels", "deployment:test,region:north")],
     );
-    make_data(&nodes[2], &nodes[0], &pair, &[("admin_listen", "")]);
-    until_known(&nodes[0], 2);
+    make_data_plane(&nodes[2], &nodes[0], &certificate, &[("admin_listen", "")]);
+    wait_for_data_planes(&nodes[0], 2);
     comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
     goes(&cluster, "golden");
 }
@@ -80,15 +112,15 @@ fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
     }
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let pair = make_control(&cluster, &nodes[0]);
-    make_data(&nodes[1], &nodes[0], &pair, &[("admin_listen", "")]);
-    until_known(&nodes[0], 1);
+    let certificate = make_control_plane(&cluster, &nodes[0]);
+    make_data_plane(&nodes[1], &nodes[0], &certificate, &[("admin_listen", "")]);
+    wait_for_data_planes(&nodes[0], 1);
     let install = |version| {
         cluster
             .install(&go::build(cluster.temp(), version, go::Mode::Good))
             .ok()
     };
-    let servers = || {
+    let server_counts = || {
         Vec::from_iter(
             nodes
                 .iter()
@@ -99,32 +131,29 @@ fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
     install("1.0.0");
     go::guard_route(&nodes[0], go::NAME);
     go::until_guarded(&nodes[1..]);
-    assert_eq!(servers(), [0, 1]);
+    assert_eq!(server_counts(), [0, 1]);
     assert_eq!(
         go::wrong_answers(&nodes[1..], || drop(install("1.1.0"))),
         [].into()
     );
 
     cluster.remove(go::NAME).ok();
-    assert_eq!(servers(), [0, 0]);
+    assert_eq!(server_counts(), [0, 0]);
 }
 
 #[test]
 fn data_planes_run_a_configuration_when_kctl_says_that_it_is_applied() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let pair = make_control(&cluster, &nodes[0]);
-    make_data(&nodes[1], &nodes[0], &pair, &[("admin_listen", "")]);
-    until_known(&nodes[0], 1);
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let certificate = make_control_plane(&cluster, &nodes[0]);
+    make_data_plane(&nodes[1], &nodes[0], &certificate, &[("admin_listen", "")]);
+    wait_for_data_planes(&nodes[0], 1);
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
     until_served(&nodes[1..], Some("1.0.0"));
-    let hash = || {
+    let config_hash = || {
         let (_, planes) = get(&format!(
             "{}/clustering/data-planes",
             text(&nodes[0], "admin")
@@ -132,49 +161,48 @@ fn data_planes_run_a_configuration_when_kctl_says_that_it_is_applied() {
         .unwrap();
         planes["data"][0]["config_hash"].clone()
     };
-    let before = hash();
-    let ran = cluster.kctl(&["config", "set", "golden", "header=x-other", "-y"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_ne!(hash(), before);
+    let before = config_hash();
+    cluster
+        .kctl(&["config", "set", "golden", "header=x-other", "-y"])
+        .ok();
+    assert_ne!(config_hash(), before);
 }
 
 #[test]
 fn a_change_waits_for_a_data_plane_that_is_cut_off() {
-    let (cluster, relay) = relayed(&[("admin_listen", "")]);
+    let (cluster, relay) = start_with_relay(&[("admin_listen", "")]);
     let nodes = cluster.nodes();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
     until_served(&nodes[1..], Some("1.0.0"));
     for change in [
         &["config", "set", "golden", "header=x-other"][..],
         &["plugin", "remove", "golden", "--all-nodes"],
     ] {
+        // The change times out and names the data plane. It ends once the connection is back.
         relay.cut();
-        let waits = cluster.kctl(&[change, &["--yes", "--timeout", "15s"]].concat());
-        let named = waits
+        let output = cluster.kctl(&[change, &["--yes", "--timeout", "15s"]].concat());
+        let names_data_plane = output
             .err
             .contains(&format!("data plane {}", text(&nodes[1], "id")));
-        assert!(waits.code == 8, "{waits:?}");
-        assert!(named, "{waits:?}");
+        assert_eq!(output.code, exit_code::IN_PROGRESS, "{output:?}");
+        assert!(names_data_plane, "{output:?}");
         until_served(&nodes[1..], Some("1.0.0"));
         relay.mend();
         until("the change to end", || {
             let configs = cluster.json(&["config", "history"]);
             let operations = cluster.json(&["operation", "list"]);
-            let applied = configs["revisions"]
+            let are_revisions_applied = configs["revisions"]
                 .as_array()?
                 .iter()
                 .all(|r| r["applied"] == true);
-            let ended = operations
+            let have_operations_ended = operations
                 .as_array()?
                 .iter()
                 .all(|o| o["phase"] == "Succeeded");
-            (applied && ended).then_some(())
+            (are_revisions_applied && have_operations_ended).then_some(())
         });
     }
     until_served(&nodes[1..], None);
@@ -184,22 +212,29 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
 fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let control = cluster.nodes()[0].clone();
-    let pair = make_control(&cluster, &control);
-    let started = ["edge-1", "edge-2"].map(|id| {
+    let certificate = make_control_plane(&cluster, &control);
+    let nodes_and_agents = ["edge-1", "edge-2"].map(|id| {
         let (home, config) = new_node_in(&cluster, id, "edge");
         let conf = home.join("kong.conf");
-        let read = fs::read_to_string(&conf).unwrap();
-        let proxy = read.lines().find_map(|line| line.strip_prefix("proxy_listen = ")).unwrap();
+        let conf_text = fs::read_to_string(&conf).unwrap();
+        let proxy = conf_text
+            .lines()
+            .find_map(|line| line.strip_prefix("proxy_listen = "))
+            .unwrap();
         let node = json!({
-            "id": id, "kong": control["kong"], "conf": conf, "prefix": home.join("prefix"), "proxy": format!("http://{proxy}"),
+            "id": id,
+            "kong": control["kong"],
+            "conf": conf,
+            "prefix": home.join("prefix"),
+            "proxy": format!("http://{proxy}"),
         });
-        make_data(&node, &control, &pair, &[]);
+        make_data_plane(&node, &control, &certificate, &[]);
         (node, Daemon::agent(&config))
     });
-    let edge = started.each_ref().map(|(node, _)| node.clone());
-    until_known(&control, 2);
+    let edge_nodes = nodes_and_agents.each_ref().map(|(node, _)| node.clone());
+    wait_for_data_planes(&control, 2);
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-    let install = |group, more: &[&str]| {
+    let install = |group, extra_args: &[&str]| {
         let args = [
             "plugin",
             "install",
@@ -207,8 +242,10 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
             "--group",
             group,
         ];
-        cluster.kctl(&[&args, more].concat())
+        cluster.kctl(&[&args, extra_args].concat())
     };
+
+    // An install in one group reminds the user of the other.
     until("the two groups to be known as one hybrid cluster", || {
         install("default", &["--dry-run"])
             .out
@@ -216,45 +253,62 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
             .then_some(())
     });
     let first = install("default", &[]);
-    assert!(first.code == 0, "{first:?}");
+    assert_eq!(first.code, 0, "{first:?}");
     assert!(first.out.contains("--group edge"), "{first:?}");
+
     let second = install("edge", &[]);
-    assert!(second.code == 0, "{second:?}");
+    assert_eq!(second.code, 0, "{second:?}");
     assert!(!second.out.contains("--group"), "{second:?}");
     use_on_route(&cluster, "golden");
-    until_served(&edge, Some("1.0.0"));
+    until_served(&edge_nodes, Some("1.0.0"));
 
+    // The data planes cannot drop the plugin while the control plane has it.
     let remove = |group| cluster.kctl(&["plugin", "remove", "golden", "--group", group, "--yes"]);
-    let early = remove("edge");
-    assert!(early.code != 0, "{early:?}");
+    let output = remove("edge");
+    assert_ne!(output.code, 0, "{output:?}");
     assert!(
-        early
+        output
             .err
             .contains("kctl plugin remove golden --group default"),
-        "{early:?}"
+        "{output:?}"
     );
-    until_served(&edge, Some("1.0.0"));
+    until_served(&edge_nodes, Some("1.0.0"));
+
     for group in ["default", "edge"] {
-        let removed = remove(group);
-        assert_eq!(removed.code, 0, "{removed:?}");
+        remove(group).ok();
     }
-    until_served(&edge, None);
+    until_served(&edge_nodes, None);
 }
 
 #[test]
 fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmation() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.nodes()[0].clone();
-    let change = |verb, more: &[&str]| {
-        cluster.kctl(&[&["plugin", verb, "golden", "--all-nodes", "--yes"], more].concat())
+    let change = |verb, extra_args: &[&str]| {
+        cluster.kctl(
+            &[
+                &["plugin", verb, "golden", "--all-nodes", "--yes"],
+                extra_args,
+            ]
+            .concat(),
+        )
     };
     cluster
         .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
         .ok();
+
+    // Where kctl can scan for configurations itself, it accepts no confirmation.
     change("remove", &["--configs-gone"]).fails_with("leave --configs-gone out");
 
-    let nobody = json!({ "proxy": format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]) });
-    make_data(&node, &nobody, &new_pair(&cluster, &node), &[]);
+    // On a lone data plane it cannot, so every form of removal asks for `--configs-gone`.
+    let absent_control_plane =
+        json!({ "proxy": format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]) });
+    make_data_plane(
+        &node,
+        &absent_control_plane,
+        &generate_certificate(&cluster, &node),
+        &[],
+    );
     let command = "kctl plugin remove golden --all-nodes --configs-gone";
     until("the refusal", || {
         change("remove", &["--dry-run"])
@@ -265,47 +319,40 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     change("undo", &[]).fails_with(command);
     change("disable", &[]).fails_with(&format!("{command} --step disable"));
 
-    assert!(
-        change("disable", &["--configs-gone"])
-            .ok()
-            .contains("kctl did not check")
+    assert_contains(
+        &change("disable", &["--configs-gone"]).ok(),
+        "kctl did not check",
     );
     cluster.kctl(&["plugin", "enable", "golden"]).ok();
-    assert!(
-        change("remove", &["--configs-gone"])
-            .ok()
-            .contains("kctl did not check")
+    assert_contains(
+        &change("remove", &["--configs-gone"]).ok(),
+        "kctl did not check",
     );
     assert!(cluster.files(&node, "golden").is_empty());
     assert!(!cluster.directive(&node).contains("golden"));
-    assert!(
-        cluster
-            .json(&["audit"])
-            .to_string()
-            .contains("--configs-gone")
-    );
-    assert!(change("undo", &[]).ok().contains("upload schema.lua"));
+    assert_contains(&cluster.json(&["audit"]).to_string(), "--configs-gone");
+    assert_contains(&change("undo", &[]).ok(), "upload schema.lua");
 }
 
 /// A control plane, and a data plane that reaches it through the relay.
-fn relayed(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
+fn start_with_relay(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let pair = make_control(&cluster, &nodes[0]);
-    let relay = Relay::to(outlet(&nodes[0])).unwrap();
-    make_data(
+    let certificate = make_control_plane(&cluster, &nodes[0]);
+    let relay = Relay::to(cluster_address(&nodes[0])).unwrap();
+    make_data_plane(
         &nodes[1],
         &json!({ "proxy": format!("http://{}", relay.address) }),
-        &pair,
+        &certificate,
         data_lines,
     );
-    until_known(&nodes[0], 1);
+    wait_for_data_planes(&nodes[0], 1);
     (cluster, relay)
 }
 
 #[test]
 fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
-    let (cluster, relay) = relayed(&[("plugins", "cors,key-auth")]);
+    let (cluster, relay) = start_with_relay(&[("plugins", "cors,key-auth")]);
     let control = cluster.nodes()[0].clone();
     let set =
         |plugin, timeout| cluster.kctl(&["config", "set", plugin, "-y", "--timeout", timeout]);
@@ -313,28 +360,24 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
         (set("cors", "30s").code == 0).then_some(())
     });
 
-    assert_eq!(set("correlation-id", "3s").code, 8);
-    until("the reason", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("plugin_set_incompatible")
-            .then_some(())
-    });
-    let ran = cluster.kctl(&["config", "undo", "--timeout", "40s"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    // The data plane does not load this plugin, so it cannot take the revision.
+    assert_eq!(set("correlation-id", "3s").code, exit_code::IN_PROGRESS);
+    wait_for_status(&cluster, "plugin_set_incompatible");
+    cluster.kctl(&["config", "undo", "--timeout", "40s"]).ok();
     until("the reason to go", || {
         (!cluster.kctl(&["status"]).out.contains("_incompatible")).then_some(())
     });
 
+    // A restarted agent still waits for a revision that a disconnected data plane lacks.
     relay.cut();
-    assert_eq!(set("key-auth", "3s").code, 8);
+    assert_eq!(set("key-auth", "3s").code, exit_code::IN_PROGRESS);
     kill(&control["agent_pid"]);
     let _agent =
         Daemon::agent(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
+
     // Data planes never get a disabled plugin, so this waits only for the revision before.
     let waits = until("the new agent", || {
-        let ran = cluster.kctl(&[
+        let output = cluster.kctl(&[
             "config",
             "set",
             "correlation-id",
@@ -344,17 +387,21 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
             "--timeout",
             "4s",
         ]);
-        [0, 8].contains(&ran.code).then_some(ran)
+        [exit_code::SUCCESS, exit_code::IN_PROGRESS]
+            .contains(&output.code)
+            .then_some(output)
     });
-    assert!(waits.code == 8, "{waits:?}");
+    assert_eq!(waits.code, exit_code::IN_PROGRESS, "{waits:?}");
     assert!(waits.err.contains("data plane kong-2"), "{waits:?}");
-    let ran = cluster.kctl(&["config", "undo", "--to", "1", "--timeout", "20s"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+
+    cluster
+        .kctl(&["config", "undo", "--to", "1", "--timeout", "20s"])
+        .ok();
 }
 
 #[test]
 fn status_names_a_data_plane_that_is_cut_off() {
-    let (cluster, relay) = relayed(&[]);
+    let (cluster, relay) = start_with_relay(&[]);
     let is_named = || {
         cluster
             .kctl(&["status"])

@@ -1,4 +1,4 @@
-//! A Kong that does not start because of a plugin gets its fix from kctl.
+//! kctl can deliver a fix to a Kong that is down because a plugin keeps it from starting.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,9 @@ use kctl_tests::shapes::{kong, text};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-/// A release that no longer loads after [`upgrade_kong`], on the nodes whose Lua path has their name.
-fn outdated(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
+/// A release that no longer loads on a node after [`upgrade_kong`]. It finds the node's name in
+/// its Lua path, and looks for that node's marker file.
+fn write_outdated_release(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     let handler = format!(
         "local node = package.path:match('nodes/(kong%-%d)')\n\
          if node and io.open('{}/upgraded-' .. node) then error('made for an older Kong') end\n\
@@ -26,24 +27,26 @@ fn outdated(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     )
 }
 
+/// Installs without the linter, and checks that kctl gives no warning about `KONG_PLUGINS`.
 fn install(cluster: &Cluster, path: &Path) {
-    let ran = cluster.install_unjudged(path);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(!ran.err.contains("KONG_PLUGINS"), "{ran:?}");
+    let output = cluster.install_unjudged(path);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(!output.err.contains("KONG_PLUGINS"), "{output:?}");
 }
 
-fn start(node: &Value) -> String {
+fn start_kong(node: &Value) -> String {
     kong(node, &["start", "-c", text(node, "conf")])
 }
 
-fn stop(cluster: &Cluster, node: &Value) {
+fn stop_and_wait(cluster: &Cluster, node: &Value) {
     stop_kong(node);
     let state = || cluster.json(&["node", "get", text(node, "id")])["kong_state"].clone();
     until("Kong to be down", || (state() == "down").then_some(()));
 }
 
+/// Simulates an upgrade after which Kong does not start with the outdated releases.
 fn upgrade_kong(cluster: &Cluster, node: &Value) {
-    stop(cluster, node);
+    stop_and_wait(cluster, node);
     fs::write(
         cluster
             .temp()
@@ -51,13 +54,17 @@ fn upgrade_kong(cluster: &Cluster, node: &Value) {
         "",
     )
     .unwrap();
-    let said = start(node);
-    assert!(said.contains("made for an older Kong"), "{said}");
+    let kong_output = start_kong(node);
+    assert!(
+        kong_output.contains("made for an older Kong"),
+        "{kong_output}"
+    );
 }
 
-fn starts_with(cluster: &Cluster, node: &Value, version: &str) {
-    let said = start(node);
-    assert!(said.contains("Kong started"), "{said}");
+/// Starts Kong, and waits until the agent has verified this version of `alpha`.
+fn assert_starts_with_version(cluster: &Cluster, node: &Value, version: &str) {
+    let kong_output = start_kong(node);
+    assert!(kong_output.contains("Kong started"), "{kong_output}");
     until("the proof", || {
         let plugin = cluster.json(&["node", "get", text(node, "id")])["plugins"][0].clone();
         (plugin["stage"] == "Enabled" && plugin["version"] == version).then_some(())
@@ -69,33 +76,40 @@ fn starts_with(cluster: &Cluster, node: &Value, version: &str) {
 fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     install(&cluster, &plugins::good(cluster.temp(), "beta", "0.9.0"));
-    install(&cluster, &outdated(&cluster, "beta", "1.0.0"));
-    install(&cluster, &outdated(&cluster, "alpha", "1.0.0"));
-    cluster
-        .nodes()
-        .iter()
-        .for_each(|node| upgrade_kong(&cluster, node));
-
-    let wrong = cluster.install_unjudged(&plugins::BROKEN[3].write(cluster.temp(), "alpha"));
-    assert!(wrong.code != 0, "{wrong:?}");
-    assert!(wrong.err.contains(plugins::BROKEN[3].words), "{wrong:?}");
-
-    let fixed = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
-    let undone = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
-    assert!(
-        fixed.err.contains("still keeps Kong from starting"),
-        "{fixed:?}"
+    install(&cluster, &write_outdated_release(&cluster, "beta", "1.0.0"));
+    install(
+        &cluster,
+        &write_outdated_release(&cluster, "alpha", "1.0.0"),
     );
-    assert!(fixed.err.contains("beta"), "{fixed:?}");
-    assert!(!undone.err.contains("still keeps"), "{undone:?}");
-    for ran in [fixed, undone] {
-        assert!(!ran.out.contains('✔'), "{ran:?}");
-        assert!(ran.err.contains("▲ kong-2: Kong is down"), "{ran:?}");
+    for node in &cluster.nodes() {
+        upgrade_kong(&cluster, node);
     }
+
+    // A fix that does not load either is rejected.
+    let missing_dependency = plugins::BROKEN[3];
     cluster
-        .nodes()
-        .iter()
-        .for_each(|node| starts_with(&cluster, node, "2.0.0"));
+        .install_unjudged(&missing_dependency.write(cluster.temp(), "alpha"))
+        .fails_with(missing_dependency.words);
+
+    // The first fix warns that the other plugin is still broken. Neither claims that Kong runs.
+    let install_output = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
+    let undo_output = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
+    assert!(
+        install_output
+            .err
+            .contains("still keeps Kong from starting"),
+        "{install_output:?}"
+    );
+    assert!(install_output.err.contains("beta"), "{install_output:?}");
+    assert!(!undo_output.err.contains("still keeps"), "{undo_output:?}");
+
+    for output in [install_output, undo_output] {
+        assert!(!output.out.contains('✔'), "{output:?}");
+        assert!(output.err.contains("▲ kong-2: Kong is down"), "{output:?}");
+    }
+    for node in &cluster.nodes() {
+        assert_starts_with_version(&cluster, node, "2.0.0");
+    }
     until("doctor to find no problem", || {
         (cluster.kctl(&["doctor"]).code == 0).then_some(())
     });
@@ -105,9 +119,12 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
 fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let nodes = cluster.nodes();
-    install(&cluster, &outdated(&cluster, "alpha", "1.0.0"));
+    install(
+        &cluster,
+        &write_outdated_release(&cluster, "alpha", "1.0.0"),
+    );
     upgrade_kong(&cluster, &nodes[0]);
-    stop(&cluster, &nodes[1]);
+    stop_and_wait(&cluster, &nodes[1]);
 
     let fix = plugins::good(cluster.temp(), "alpha", "2.0.0");
     let args = [
@@ -126,8 +143,9 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
     cluster.kctl(&["operation", "abort", &id]);
     assert_eq!(cluster.wait_ended(&id)["phase"], "Aborted");
 
-    starts_with(&cluster, &nodes[0], "2.0.0");
-    starts_with(&cluster, &nodes[1], "1.0.0");
+    // Only the upgraded node keeps the fix.
+    assert_starts_with_version(&cluster, &nodes[0], "2.0.0");
+    assert_starts_with_version(&cluster, &nodes[1], "1.0.0");
     assert_eq!(cluster.loaded(&nodes[2], "alpha").as_deref(), Some("1.0.0"));
 }
 
@@ -135,8 +153,9 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
 fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let node = cluster.node("kong-2");
-    stop(&cluster, &node);
-    assert!(start(&node).contains("Kong started"));
+    // Start this Kong by hand, so that kctl cannot see which variables its next start gets.
+    stop_and_wait(&cluster, &node);
+    assert!(start_kong(&node).contains("Kong started"));
 
     let first = cluster.install(&plugins::good(cluster.temp(), "alpha", "1.0.0"));
     let warnings: Vec<_> = first
@@ -144,7 +163,7 @@ fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
         .lines()
         .filter(|line| line.contains("KONG_PLUGINS=bundled,alpha"))
         .collect();
-    assert!(first.code == 0, "{first:?}");
+    assert_eq!(first.code, 0, "{first:?}");
     assert!(
         matches!(warnings[..], [line] if line.starts_with("▲ kong-2: ")),
         "{first:?}"

@@ -9,10 +9,13 @@ use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
-const OLD: &str = "require 'kong.tracing.propagation'";
+use crate::fixtures::exit_code;
+
+/// Lua code that works on Kong 3.4, but not on 3.9, where the module has moved.
+const REQUIRE_OLD_MODULE: &str = "require 'kong.tracing.propagation'";
 
 /// A cluster of stand-ins for Kong 3.4; `None` if the tests run with a real Kong.
-fn old_cluster(nodes: usize) -> Option<Cluster> {
+fn start_kong_3_4_cluster(nodes: usize) -> Option<Cluster> {
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         skip("it needs the stand-in, which plays two versions of Kong");
         return None;
@@ -30,7 +33,12 @@ fn write(path: &Path, text: &str) {
 }
 
 /// Lists a plugin in the node's kong.conf, as a person would. Returns its handler.
-fn install_by_hand(cluster: &Cluster, node: &Value, code: &str, more: &[(&str, &str)]) -> PathBuf {
+fn install_by_hand(
+    cluster: &Cluster,
+    node: &Value,
+    code: &str,
+    extra_settings: &[(&str, &str)],
+) -> PathBuf {
     let root = plugins::with_code(
         &cluster.temp().join(text(node, "id")),
         "by-hand",
@@ -42,7 +50,7 @@ fn install_by_hand(cluster: &Cluster, node: &Value, code: &str, more: &[(&str, &
         node,
         &[
             &[("plugins", "bundled,by-hand"), ("lua_package_path", &path)],
-            more,
+            extra_settings,
         ]
         .concat(),
     );
@@ -50,7 +58,7 @@ fn install_by_hand(cluster: &Cluster, node: &Value, code: &str, more: &[(&str, &
 }
 
 /// Replaces Kong's executable with that of a version in a LuaRocks tree, as a package would.
-fn put_on_disk(cluster: &Cluster, version: &str) {
+fn replace_kong_executable(cluster: &Cluster, version: &str) {
     let tree = cluster.temp().join(format!("tree-{version}"));
     let manifest = format!(
         "dependencies = {{ kong = {{ ['{version}-0'] = {{ {{ name = 'lpeg' }} }} }} }}\n\
@@ -72,42 +80,56 @@ fn put_on_disk(cluster: &Cluster, version: &str) {
     fs::rename(script, text(&cluster.nodes()[0], "kong")).unwrap();
 }
 
-/// Waits until exactly these nodes would not restart, and no test of a new Kong is open.
-fn until_failing(cluster: &Cluster, expected: &[&str]) -> Value {
+/// The ids of the nodes that report the condition `code`.
+fn nodes_with_condition<'a>(status: &'a Value, code: &str) -> Vec<&'a str> {
+    let mut ids = Vec::new();
+    for node in status["nodes"].as_array().unwrap() {
+        let conditions = node["conditions"].as_array().unwrap();
+        if conditions.iter().any(|condition| condition["code"] == code) {
+            ids.push(text(node, "id"));
+        }
+    }
+    ids
+}
+
+/// Waits until all agents have tested the Kong on their disk, and exactly these nodes would not
+/// restart. Returns the status.
+fn wait_for_restart_warnings(cluster: &Cluster, expected: &[&str]) -> Value {
     until(&format!("a warning for {expected:?}"), || {
         let status = cluster.json(&["status"]);
-        let with = |code: &str| -> Vec<&str> {
-            let nodes = status["nodes"].as_array().unwrap().iter();
-            let has = |node: &&Value| {
-                node["conditions"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .any(|c| c["code"] == code)
-            };
-            nodes.filter(has).map(|node| text(node, "id")).collect()
-        };
-        (with("RESTART_WOULD_FAIL") == expected && with("VERSION_SKEW").is_empty())
-            .then(|| status.clone())
+        let are_all_tested = nodes_with_condition(&status, "VERSION_SKEW").is_empty();
+        let failing_nodes = nodes_with_condition(&status, "RESTART_WOULD_FAIL");
+        (are_all_tested && failing_nodes == expected).then_some(status)
     })
 }
 
 #[test]
-fn the_linter_names_what_the_next_kong_breaks_or_takes() {
-    let Some(cluster) = old_cluster(1) else {
+fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
+    let Some(cluster) = start_kong_3_4_cluster(1) else {
         return;
     };
-    let lint = |more: &[&str]| cluster.kctl(&[&["plugin", "lint", "--installed"], more].concat());
+    let lint = |extra_args: &[&str]| {
+        cluster.kctl(&[&["plugin", "lint", "--installed"], extra_args].concat())
+    };
     assert!(lint(&[]).ok().starts_with("✔ no plugins"));
 
+    // Install a plugin for each way to depend on the old Kong: its name, its code, and a module
+    // that it brings.
     install_by_hand(&cluster, &cluster.nodes()[0], "", &[]);
-    let fallback =
-        format!("if not pcall(require, 'kong.observability.tracing.propagation') then {OLD} end");
-    let later = |module: &str| format!("function Handler:log() require '{module}' end");
+    let fallback = format!(
+        "if not pcall(require, 'kong.observability.tracing.propagation') then {REQUIRE_OLD_MODULE} end"
+    );
+    let require_in_log_phase =
+        |module: &str| format!("function Handler:log() require '{module}' end");
     let mut sources = Vec::new();
-    for (name, code, extra) in [
-        ("at-load", OLD, None),
-        ("later", &later("kong.tracing.propagation"), None),
+
+    for (name, code, own_module) in [
+        ("at-load", REQUIRE_OLD_MODULE, None),
+        (
+            "later",
+            &require_in_log_phase("kong.tracing.propagation"),
+            None,
+        ),
         (
             "guarded",
             "pcall(require, 'kong.tracing.propagation')",
@@ -123,27 +145,29 @@ fn the_linter_names_what_the_next_kong_breaks_or_takes() {
         (
             "extra",
             "require 'acme.trace'",
-            Some(("acme/trace.lua", OLD)),
+            Some(("acme/trace.lua", REQUIRE_OLD_MODULE)),
         ),
-        ("borrows", &later("acme.trace"), None),
+        ("borrows", &require_in_log_phase("acme.trace"), None),
     ] {
         let root = plugins::with_code(cluster.temp(), name, "1.0.0", code);
-        extra
-            .iter()
-            .for_each(|(path, text)| write(&root.join(path), text));
+        if let Some((path, text)) = own_module {
+            write(&root.join(path), text);
+        }
         sources.push(root.display().to_string());
     }
+
     let sources: Vec<&str> = sources.iter().map(String::as_str).collect();
     cluster
         .kctl(&[&["plugin", "install", "--all-nodes"], &sources[..]].concat())
         .ok();
 
-    let ran = lint(&["--kong", "3.9", "-o", "json"]);
-    let reports: Vec<Value> = serde_json::from_str(&ran.out).unwrap();
-    let line = |report: &Value| {
+    let output = lint(&["--kong", "3.9", "-o", "json"]);
+    let reports: Vec<Value> = serde_json::from_str(&output.out).unwrap();
+    let summarize = |report: &Value| {
         let findings = report["findings"].as_array().unwrap().iter();
-        let shown = findings.filter(|f| f["severity"] != "note" && f["rule"] != "PRIORITY_TAKEN");
-        let rules: String = shown
+        let relevant_findings =
+            findings.filter(|f| f["severity"] != "note" && f["rule"] != "PRIORITY_TAKEN");
+        let rules: String = relevant_findings
             .map(|finding| format!(" {}", text(finding, "rule")))
             .collect();
         format!(
@@ -163,35 +187,36 @@ fn the_linter_names_what_the_next_kong_breaks_or_takes() {
         "redirect refused PLUGIN_BUNDLED",
         "by-hand unchecked PLUGIN_NOT_OURS",
     ];
-    assert_eq!(reports.iter().map(line).collect::<Vec<_>>(), expected);
-    assert_eq!((ran.code, &reports[0]["nodes"]), (1, &json!(["kong-1"])));
+    assert_eq!(reports.iter().map(summarize).collect::<Vec<_>>(), expected);
+    assert_eq!(output.code, exit_code::ERROR);
+    assert_eq!(reports[0]["nodes"], json!(["kong-1"]));
 
-    let last = |more: &[&str]| lint(more).ok().lines().last().unwrap().to_owned();
+    let last_line = |extra_args: &[&str]| lint(extra_args).ok().lines().last().unwrap().to_owned();
     assert_eq!(
-        last(&["--kong", "3.4"]),
+        last_line(&["--kong", "3.4"]),
         "? no errors for Kong 3.4, but kctl cannot tell for by-hand"
     );
-    assert!(last(&["--name", "later", "--policy", "MODULE_GONE=warning"]).starts_with('✔'));
-    assert!(last(&["--name", "both", "--kong", "3.99"]).starts_with('?'));
+    assert!(last_line(&["--name", "later", "--policy", "MODULE_GONE=warning"]).starts_with('✔'));
+    assert!(last_line(&["--name", "both", "--kong", "3.99"]).starts_with('?'));
     lint(&["--name", "other"]).fails_with("PLUGIN_NOT_INSTALLED");
     lint(&["--group", "other"]).fails_with("GROUP_NOT_FOUND");
-    assert_eq!(
-        (
-            lint(&["./source"]).code,
-            cluster.kctl(&["plugin", "lint"]).code
-        ),
-        (64, 64)
-    );
+    assert_eq!(lint(&["./source"]).code, exit_code::USAGE);
+    assert_eq!(cluster.kctl(&["plugin", "lint"]).code, exit_code::USAGE);
 }
 
 #[test]
 fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
-    let Some(cluster) = old_cluster(2) else {
+    let Some(cluster) = start_kong_3_4_cluster(2) else {
         return;
     };
     let nodes = cluster.nodes();
-    let handler = install_by_hand(&cluster, &nodes[0], OLD, &[]);
-    install_by_hand(&cluster, &nodes[1], OLD, &[("admin_listen", "off")]);
+    let handler = install_by_hand(&cluster, &nodes[0], REQUIRE_OLD_MODULE, &[]);
+    install_by_hand(
+        &cluster,
+        &nodes[1],
+        REQUIRE_OLD_MODULE,
+        &[("admin_listen", "off")],
+    );
     until("the agent to see the restarted Kong", || {
         let node = cluster.json(&["node", "get", "kong-2"]);
         (node["has_admin_api"] == false && node["found"][0]["loaded"] == true).then_some(())
@@ -202,34 +227,41 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
     );
     let reloads = cluster.hups(&nodes[0]);
 
-    put_on_disk(&cluster, "3.9.1");
-    let status = until_failing(&cluster, &["kong-1", "kong-2"]);
+    // The new Kong is on the disk, while the old one still runs.
+    replace_kong_executable(&cluster, "3.9.1");
+    let status = wait_for_restart_warnings(&cluster, &["kong-1", "kong-2"]);
     for node in status["nodes"].as_array().unwrap() {
-        assert_eq!(
-            (text(node, "kong_version"), node.get("kong_rocks")),
-            ("3.4.2", None)
-        );
+        assert_eq!(text(node, "kong_version"), "3.4.2");
+        assert_eq!(node.get("kong_rocks"), None);
     }
-    let shown = cluster.kctl(&["status"]).ok();
-    for words in [
+
+    let status_text = cluster.kctl(&["status"]).ok();
+    for expected_text in [
         "kong-1, kong-2: Kong 3.9.1 has replaced the running 3.4.2",
         "kong.tracing.propagation",
         "--installed --kong 3.9.1",
         "✖ would not restart",
     ] {
-        assert!(shown.contains(words), "{words}: {shown}");
+        assert!(
+            status_text.contains(expected_text),
+            "{expected_text}: {status_text}"
+        );
     }
+
     let rocks = json!({ "kong": "3.9.1-0", "lpeg": "1.1.0-2" });
     until("the rocks", || {
         (cluster.json(&["node", "get", "kong-1"])["kong_rocks"] == rocks).then_some(())
     });
 
+    // Fixing the plugin ends the warning, and so does a return to the old Kong. Nothing reloads.
     write(
         &handler,
-        &fs::read_to_string(&handler).unwrap().replace(OLD, ""),
+        &fs::read_to_string(&handler)
+            .unwrap()
+            .replace(REQUIRE_OLD_MODULE, ""),
     );
-    until_failing(&cluster, &["kong-2"]);
-    put_on_disk(&cluster, "3.4.2");
-    until_failing(&cluster, &[]);
+    wait_for_restart_warnings(&cluster, &["kong-2"]);
+    replace_kong_executable(&cluster, "3.4.2");
+    wait_for_restart_warnings(&cluster, &[]);
     assert_eq!(cluster.hups(&nodes[0]), reloads);
 }

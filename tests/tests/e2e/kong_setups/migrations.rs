@@ -1,4 +1,7 @@
-//! kctl runs only the migrations of its plan, and finishes them only when no node needs the former tables.
+//! Database migrations of plugins, beside excused nodes and Kong's own migrations.
+//!
+//! A migration may have a second part (`teardown`), which `kong migrations finish` runs. kctl runs
+//! it only when no node needs the former tables, and never runs a migration outside its plan.
 
 use std::fs;
 
@@ -7,13 +10,14 @@ use kctl_tests::plugins::with_tables;
 use kctl_tests::shapes::{kong, reshape, text};
 use kctl_tests::until;
 
-const STEPS: [(&str, bool); 3] = [
+/// Each migration's name, and whether it has a second part. Release N has the first N of them.
+const MIGRATIONS: [(&str, bool); 3] = [
     ("000_base", false),
     ("001_drops", true),
     ("002_more", false),
 ];
 
-fn migrations(cluster: &Cluster, verb: &str) -> String {
+fn kong_migrations(cluster: &Cluster, verb: &str) -> String {
     let node = cluster.node("kong-1");
     kong(&node, &["migrations", verb, "-c", text(&node, "conf")])
 }
@@ -21,53 +25,50 @@ fn migrations(cluster: &Cluster, verb: &str) -> String {
 #[test]
 fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
     let cluster = Cluster::start(1, 2);
-    let release = |name, steps: usize| {
+    let release = |name, migration_count: usize| {
         with_tables(
             cluster.temp(),
             name,
-            &format!("{steps}.0.0"),
-            &STEPS[..steps],
+            &format!("{migration_count}.0.0"),
+            &MIGRATIONS[..migration_count],
         )
     };
-    assert_eq!(cluster.install(&release("tabled", 1)).code, 0);
-    assert_eq!(
-        cluster.kctl(&["node", "hold", "kong-2", "-m", "away"]).code,
-        0
-    );
-    let without_it = |name, steps| {
-        let path = release(name, steps);
-        let begun = cluster.kctl(&[
+    cluster.install(&release("tabled", 1)).ok();
+    cluster.kctl(&["node", "hold", "kong-2", "-m", "away"]).ok();
+    let install_excusing_kong_2 = |name, migration_count| {
+        let path = release(name, migration_count);
+        let output = cluster.kctl(&[
             "plugin",
             "install",
             path.to_str().unwrap(),
             "--all-nodes",
             "--detach",
         ]);
-        let id = begun.out.trim();
-        assert_eq!(
-            cluster
-                .kctl(&["operation", "excuse", id, "--node", "kong-2", "-m", "away"])
-                .code,
-            0
-        );
+        let id = output.out.trim();
+        cluster
+            .kctl(&["operation", "excuse", id, "--node", "kong-2", "-m", "away"])
+            .ok();
         cluster.wait_ended(id)
     };
 
-    assert_eq!(without_it("tabled", 2)["phase"], "Succeeded");
-    assert_eq!(without_it("other", 1)["phase"], "Succeeded");
+    // kong-2 still runs release 1, so the second part of release 2 stays pending. That blocks
+    // release 3, but not another plugin.
+    assert_eq!(install_excusing_kong_2("tabled", 2)["phase"], "Succeeded");
+    assert_eq!(install_excusing_kong_2("other", 1)["phase"], "Succeeded");
     assert_eq!(
-        without_it("tabled", 3)["error"]["code"],
+        install_excusing_kong_2("tabled", 3)["error"]["code"],
         "MIGRATIONS_UNFINISHED"
     );
-    let listed = migrations(&cluster, "list");
+
+    let migration_list = kong_migrations(&cluster, "list");
     assert!(
-        listed.contains("Pending migrations:\ntabled: 001_drops"),
-        "{listed}"
+        migration_list.contains("Pending migrations:\ntabled: 001_drops"),
+        "{migration_list}"
     );
 
-    assert_eq!(cluster.kctl(&["node", "unhold", "kong-2"]).code, 0);
+    cluster.kctl(&["node", "unhold", "kong-2"]).ok();
     until("the second part to run", || {
-        migrations(&cluster, "list")
+        kong_migrations(&cluster, "list")
             .contains("tabled: 000_base, 001_drops\n")
             .then_some(())
     });
@@ -81,29 +82,35 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
 fn migrations_of_kong_itself_are_named_and_never_run() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
-    let newer = cluster.temp().join("newer");
+    let newer_kong = cluster.temp().join("newer");
     reshape(
         &node,
-        &[("lua_package_path", &format!("{}/?.lua;;", newer.display()))],
+        &[(
+            "lua_package_path",
+            &format!("{}/?.lua;;", newer_kong.display()),
+        )],
     );
-    // What the package of a newer Kong brings.
-    let core = newer.join("kong/db/migrations/core");
+
+    // Add a core migration, as the package of a newer Kong would.
+    let core = newer_kong.join("kong/db/migrations/core");
     fs::create_dir_all(&core).unwrap();
     fs::write(core.with_extension("lua"), "return { '999_next' }").unwrap();
     let step = "return { postgres = { up = 'SELECT 1;', teardown = function() return true end } }";
     fs::write(core.join("999_next.lua"), step).unwrap();
 
-    let plugin = with_tables(cluster.temp(), "tabled", "1.0.0", &STEPS[..2]);
+    let plugin = with_tables(cluster.temp(), "tabled", "1.0.0", &MIGRATIONS[..2]);
+    // kctl refuses until a person has run both parts of it.
     for verb in ["up", "finish"] {
-        let before = migrations(&cluster, "list");
-        let ran = cluster.install(&plugin);
-        assert!(ran.code != 0, "{ran:?}");
-        assert!(ran.err.contains("core (999_next)"), "{ran:?}");
+        let before = kong_migrations(&cluster, "list");
+        let output = cluster.install(&plugin);
+        assert_ne!(output.code, 0, "{output:?}");
+        assert!(output.err.contains("core (999_next)"), "{output:?}");
         assert!(
-            ran.err.contains(&format!("kong migrations {verb}")),
-            "{ran:?}"
+            output.err.contains(&format!("kong migrations {verb}")),
+            "{output:?}"
         );
-        assert!(!ran.err.contains("Kong said"), "{ran:?}");
+        assert!(!output.err.contains("Kong said"), "{output:?}");
+
         let doctor = [
             "doctor",
             "--local",
@@ -113,8 +120,8 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
             text(&node, "conf"),
         ];
         cluster.kctl(&[&doctor[..], &["--kong", text(&node, "kong")]].concat());
-        assert_eq!(migrations(&cluster, "list"), before);
-        migrations(&cluster, verb);
+        assert_eq!(kong_migrations(&cluster, "list"), before);
+        kong_migrations(&cluster, verb);
     }
-    assert_eq!(cluster.install(&plugin).code, 0);
+    cluster.install(&plugin).ok();
 }

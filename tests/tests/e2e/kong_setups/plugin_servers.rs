@@ -1,5 +1,8 @@
 //! Nodes with an auth plugin in a plugin server that was set up by hand.
 //!
+//! Kong starts that server, and replaces it at each reload. kctl must start no further one, for
+//! example in a scratch Kong, and must report a server that is down.
+//!
 //! With a real Kong, `KCTL_TEST_GO_AUTH` names a build of that plugin with go-pdk; see `src/bin/plugin_server.rs`.
 
 use std::fs;
@@ -16,18 +19,20 @@ use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, skip, until};
 use serde_json::Value;
 
-struct Guarded {
+use crate::fixtures::output::assert_contains;
+
+struct NodeWithServer {
     cluster: Cluster,
     node: Value,
     /// Has the socket, the start script, and a file with the pid of every server that was started.
-    home: PathBuf,
+    server_dir: PathBuf,
     /// Reloads before the server was set up.
     earlier_reloads: usize,
     /// Reloads after which a new server has taken over.
-    settled: AtomicUsize,
+    finished_reloads: AtomicUsize,
 }
 
-impl Guarded {
+impl NodeWithServer {
     /// One node whose only route needs a key. It also has the Lua plugin `handmade`. A real Kong has its own version.
     fn start(version: &str) -> Option<Self> {
         let is_real = std::env::var_os("KCTL_TEST_KONG").is_some();
@@ -39,19 +44,24 @@ impl Guarded {
             }
             None => kctl_binary().with_file_name("plugin-server"),
         };
-        let flags = ["--no-restart", "--kong-version", version];
-        let cluster = Cluster::start_with(1, 1, &flags[..if is_real { 1 } else { 3 }]);
+        let mut flags = vec!["--no-restart"];
+        if !is_real {
+            flags.extend(["--kong-version", version]);
+        }
+        let cluster = Cluster::start_with(1, 1, &flags);
         let node = cluster.nodes().remove(0);
-        let home = cluster.temp().join("go");
+        let server_dir = cluster.temp().join("go");
 
-        fs::create_dir(&home).unwrap();
-        fs::set_permissions(&home, fs::Permissions::from_mode(0o777)).unwrap();
-        let dir = home.display();
+        fs::create_dir(&server_dir).unwrap();
+        fs::set_permissions(&server_dir, fs::Permissions::from_mode(0o777)).unwrap();
+        let dir = server_dir.display();
         let program = program.display();
+
+        // The start script records its pid, and fails while a file `broken` exists.
         let script = format!(
             "echo $$ >>{dir}/pids\n[ -e {dir}/broken ] && exit 3\nexec {program} -kong-prefix {dir}\n"
         );
-        fs::write(home.join("start"), script).unwrap();
+        fs::write(server_dir.join("start"), script).unwrap();
         let lua = plugins::good(cluster.temp(), "handmade", "1.0.0");
         reshape(
             &node,
@@ -76,23 +86,23 @@ impl Guarded {
 
         guard_route(&node, "go-auth");
         let earlier_reloads = cluster.hups(&node);
-        let guarded = Self {
+        let fixture = Self {
             cluster,
             node,
-            home,
+            server_dir,
             earlier_reloads,
-            settled: AtomicUsize::new(0),
+            finished_reloads: AtomicUsize::new(0),
         };
-        until_guarded(std::slice::from_ref(&guarded.node));
-        Some(guarded)
+        until_guarded(std::slice::from_ref(&fixture.node));
+        Some(fixture)
     }
 
     fn reloads(&self) -> usize {
         self.cluster.hups(&self.node) - self.earlier_reloads
     }
 
-    fn servers(&self) -> Vec<u32> {
-        fs::read_to_string(self.home.join("pids"))
+    fn started_server_pids(&self) -> Vec<u32> {
+        fs::read_to_string(self.server_dir.join("pids"))
             .unwrap()
             .lines()
             .map(|pid| pid.parse().unwrap())
@@ -101,36 +111,41 @@ impl Guarded {
 
     /// Checks that Kong was reloaded `reloads` times in all, and that only its start and these reloads started a server.
     #[track_caller]
-    fn settle(&self, reloads: usize) {
+    fn assert_reloads(&self, reloads: usize) {
         assert_eq!(self.reloads(), reloads);
-        let runs =
+        let is_running =
             |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
         until("the newest server to take over", || {
-            let servers = self.servers();
+            let servers = self.started_server_pids();
             assert!(servers.len() <= reloads + 1, "{servers:?}");
-            let is_alone = servers.len() == reloads + 1 && !servers[..reloads].iter().any(runs);
+            let is_alone =
+                servers.len() == reloads + 1 && !servers[..reloads].iter().any(is_running);
             (is_alone && answers(&self.node) == RIGHT).then_some(())
         });
-        self.settled.store(reloads, Ordering::SeqCst);
+        self.finished_reloads.store(reloads, Ordering::SeqCst);
     }
 
     /// Runs `work` under traffic. Returns the wrong answers, except those while a reload replaces the server, as any reload does.
     fn wrong_answers(&self, work: impl FnOnce()) -> Vec<[u16; 2]> {
         std::thread::scope(|scope| {
-            let (working, over) = channel::<()>();
+            // The client runs until the sender is dropped, which also happens on a panic.
+            let (stop_sender, stop_receiver) = channel::<()>();
             let client = scope.spawn(move || {
-                let mut wrong = Vec::new();
-                while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
+                let mut wrong_answers = Vec::new();
+                while stop_receiver.recv_timeout(Duration::from_millis(20))
+                    == Err(RecvTimeoutError::Timeout)
                 {
-                    let settled = self.settled.load(Ordering::SeqCst);
+                    let finished_reloads = self.finished_reloads.load(Ordering::SeqCst);
                     let answers = answers(&self.node);
-                    wrong
-                        .extend((answers != RIGHT && self.reloads() == settled).then_some(answers));
+                    let is_reloading = self.reloads() != finished_reloads;
+                    if answers != RIGHT && !is_reloading {
+                        wrong_answers.push(answers);
+                    }
                 }
-                wrong
+                wrong_answers
             });
             work();
-            drop(working);
+            drop(stop_sender);
             client.join().unwrap()
         })
     }
@@ -142,27 +157,28 @@ impl Guarded {
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
     }
 
-    fn status(&self, words: &str) -> String {
-        until(words, || {
-            Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(words))
+    fn wait_for_status(&self, expected_text: &str) -> String {
+        until(expected_text, || {
+            Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(expected_text))
         })
     }
 }
 
-fn changes_leave_the_server_alone(version: &str) {
-    let Some(guarded) = Guarded::start(version) else {
+fn assert_changes_leave_the_server_alone(version: &str) {
+    let Some(fixture) = NodeWithServer::start(version) else {
         return;
     };
-    let cluster = &guarded.cluster;
-    let id = text(&guarded.node, "id");
+    let cluster = &fixture.cluster;
+    let id = text(&fixture.node, "id");
     let release = |version: &str| -> PathBuf { plugins::good(cluster.temp(), "hello", version) };
 
-    let wrong = guarded.wrong_answers(|| {
-        let status = guarded.status("EXTERNAL PLUGINS");
+    let wrong_answers = fixture.wrong_answers(|| {
+        // The status, the doctor, an adoption and a failed preflight start no server.
+        let status = fixture.wait_for_status("EXTERNAL PLUGINS");
         assert!(status.contains("go-auth"), "{status}");
         assert!(!status.contains(&format!("adopt {id} go-auth")), "{status}");
-        assert!(guarded.doctor().ok().contains("external plugins: go-auth"));
-        guarded.status(&format!("adopt {id} handmade"));
+        assert_contains(&fixture.doctor().ok(), "external plugins: go-auth");
+        fixture.wait_for_status(&format!("adopt {id} handmade"));
         cluster
             .kctl(&["node", "adopt", id, "go-auth", "--yes"])
             .fails_with("plugin server");
@@ -171,61 +187,60 @@ fn changes_leave_the_server_alone(version: &str) {
         cluster
             .install_unjudged(&broken)
             .fails_with("INIT_WORKER_FAILED");
-        guarded.settle(0);
+        fixture.assert_reloads(0);
 
+        // Each change reloads once, which replaces the server once.
         cluster.install(&release("1.0.0")).ok();
-        guarded.settle(1);
+        fixture.assert_reloads(1);
         cluster.install(&release("2.0.0")).ok();
-        guarded.settle(2);
+        fixture.assert_reloads(2);
         cluster.remove("hello").ok();
-        guarded.settle(3);
-        guarded.status("Nothing needs attention");
+        fixture.assert_reloads(3);
+        fixture.wait_for_status("Nothing needs attention");
     });
-    assert_eq!((wrong, guarded.reloads()), (Vec::new(), 3));
+    assert!(wrong_answers.is_empty(), "{wrong_answers:?}");
+    assert_eq!(fixture.reloads(), 3);
 }
 
 #[test]
 fn changes_leave_the_server_of_kong_3_9_alone() {
-    changes_leave_the_server_alone("3.9.1");
+    assert_changes_leave_the_server_alone("3.9.1");
 }
 
 #[test]
 fn changes_leave_the_server_of_kong_3_4_alone() {
-    changes_leave_the_server_alone("3.4.2");
+    assert_changes_leave_the_server_alone("3.4.2");
 }
 
 #[test]
 fn a_dead_socket_and_a_server_that_exits_are_named() {
-    let Some(guarded) = Guarded::start("3.4.2") else {
+    let Some(fixture) = NodeWithServer::start("3.4.2") else {
         return;
     };
-    let is_old = guarded
+    let is_kong_3_4 = fixture
         .cluster
-        .json(&["node", "get", text(&guarded.node, "id")])["kong_version"]
+        .json(&["node", "get", text(&fixture.node, "id")])["kong_version"]
         == "3.4.2";
-    let effect = if is_old {
+    let effect = if is_kong_3_4 {
         "lets requests through"
     } else {
         "requests get 500"
     };
-    let is_named = |words: &str| {
-        for said in [guarded.status(words), guarded.doctor().out] {
-            assert!(
-                [words, effect, "PLUGIN_SERVER_DOWN"]
-                    .iter()
-                    .all(|part| said.contains(part)),
-                "{said}"
-            );
-            assert!(!said.contains("PLUGIN_THROWS"), "{said}");
+    let assert_reported = |words: &str| {
+        for report in [fixture.wait_for_status(words), fixture.doctor().out] {
+            for part in [words, effect, "PLUGIN_SERVER_DOWN"] {
+                assert!(report.contains(part), "{part}: {report}");
+            }
+            assert!(!report.contains("PLUGIN_THROWS"), "{report}");
         }
     };
 
-    fs::remove_file(guarded.home.join("go-auth.socket")).unwrap();
-    is_named("`go-auth` does not listen");
+    fs::remove_file(fixture.server_dir.join("go-auth.socket")).unwrap();
+    assert_reported("`go-auth` does not listen");
 
-    fs::write(guarded.home.join("broken"), "").unwrap();
-    kill(&guarded.servers()[0].into());
-    assert_ne!(answers(&guarded.node), RIGHT);
-    is_named("`go-auth` exited (exit 3)");
-    assert_eq!(guarded.reloads(), 0);
+    fs::write(fixture.server_dir.join("broken"), "").unwrap();
+    kill(&fixture.started_server_pids()[0].into());
+    assert_ne!(answers(&fixture.node), RIGHT);
+    assert_reported("`go-auth` exited (exit 3)");
+    assert_eq!(fixture.reloads(), 0);
 }

@@ -1,19 +1,22 @@
-//! Faults outside an operation that a reload does not cure.
+//! The agent reloads Kong at most three times to repair a fault that appears outside an operation
+//! (I21).
 
 use std::fs;
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::plugins;
 use kctl_tests::shapes::{kong, reshape, text};
-use kctl_tests::{plugins, until};
+
+use crate::fixtures::output::wait_for_status;
 
 #[test]
 fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.nodes().remove(0);
     let marker = cluster.temp().join("poison");
-    let declared = cluster.temp().join("kong.yml");
+    let declarative_file = cluster.temp().join("kong.yml");
     fs::write(
-        &declared,
+        &declarative_file,
         "_format_version: '3.0'\nroutes:\n- paths: [/r]\n",
     )
     .unwrap();
@@ -21,9 +24,11 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
         &node,
         &[
             ("database", "off"),
-            ("declarative_config", declared.to_str().unwrap()),
+            ("declarative_config", declarative_file.to_str().unwrap()),
         ],
     );
+
+    // This plugin breaks the Admin API whenever it is loaded while the marker file exists.
     let plugin = plugins::good(cluster.temp(), "hello", "1.0.0");
     let api = format!(
         "if io.open('{}') then error('poisoned') end\nreturn {{}}\n",
@@ -31,12 +36,8 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
     );
     fs::write(plugin.join("kong/plugins/hello/api.lua"), api).unwrap();
     cluster.install_unjudged(&plugin).ok();
-    let status = |words: &str| {
-        until(words, || {
-            Some(cluster.kctl(&["status"]).out).filter(|status| status.contains(words))
-        })
-    };
 
+    // Break Kong with a reload by hand. The agent's own reloads cannot help.
     fs::write(&marker, "").unwrap();
     kong(
         &node,
@@ -48,17 +49,19 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
             text(&node, "conf"),
         ],
     );
-    let said = status("REPAIR_STOPPED");
-    assert!(said.contains("500"), "{said}");
+    let status = wait_for_status(&cluster, "REPAIR_STOPPED");
+    assert!(status.contains("500"), "{status}");
     assert!(
-        said.contains(&format!("kctl node reconcile {}", text(&node, "id"))),
-        "{said}"
+        status.contains(&format!("kctl node reconcile {}", text(&node, "id"))),
+        "{status}"
     );
+
     // The install, the reload by hand, and three by the agent.
     assert_eq!(cluster.hups(&node), 5);
 
+    // Once the cause is gone, `node reconcile` allows another reload.
     fs::remove_file(&marker).unwrap();
     cluster.kctl(&["node", "reconcile", text(&node, "id")]).ok();
-    status("Nothing needs attention");
+    wait_for_status(&cluster, "Nothing needs attention");
     assert_eq!(cluster.hups(&node), 6);
 }

@@ -12,36 +12,35 @@ use kctl_tests::shapes::{goes, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-/// Restarts Kong with TLS on the listeners of `servers`, and with `more` settings.
-fn encrypt(node: &Value, servers: &[&str], more: &[(&str, &str)]) {
+/// Restarts Kong with TLS on the listeners of `servers`, and with `extra_settings`.
+fn enable_tls(node: &Value, servers: &[&str], extra_settings: &[(&str, &str)]) {
     let conf = fs::read_to_string(text(node, "conf")).unwrap();
-    let listeners = conf.lines().filter_map(|line| line.split_once(" = "));
-    let listeners = listeners.filter(|(key, _)| servers.contains(&key.trim_end_matches("_listen")));
-    // The Status API of older versions has no HTTP/2.
-    let flags = |key| {
-        if key == "status_listen" {
-            "ssl"
-        } else {
-            "http2 ssl"
+    let mut listeners = Vec::new();
+    for (key, address) in conf.lines().filter_map(|line| line.split_once(" = ")) {
+        if servers.contains(&key.trim_end_matches("_listen")) {
+            // The Status API of older versions has no HTTP/2.
+            let flags = if key == "status_listen" {
+                "ssl"
+            } else {
+                "http2 ssl"
+            };
+            listeners.push((key, format!("{address} {flags}")));
         }
-    };
-    let listeners: Vec<_> = listeners
-        .map(|(key, address)| (key, format!("{address} {}", flags(key))))
-        .collect();
+    }
 
     let lines: Vec<_> = listeners
         .iter()
         .map(|(key, value)| (*key, value.as_str()))
         .collect();
-    reshape(node, &[&lines, more].concat());
+    reshape(node, &[&lines, extra_settings].concat());
 }
 
 /// Writes a new certificate for another host, and returns its path and that of its key.
-fn certificate(cluster: &Cluster, name: &str) -> [String; 2] {
-    let made = rcgen::generate_simple_self_signed([format!("{name}.example")]).unwrap();
+fn write_certificate(cluster: &Cluster, name: &str) -> [String; 2] {
+    let generated = rcgen::generate_simple_self_signed([format!("{name}.example")]).unwrap();
     [
-        ("crt", made.cert.pem()),
-        ("key", made.signing_key.serialize_pem()),
+        ("crt", generated.cert.pem()),
+        ("key", generated.signing_key.serialize_pem()),
     ]
     .map(|(extension, pem)| {
         let path = cluster.temp().join(name).with_extension(extension);
@@ -50,7 +49,7 @@ fn certificate(cluster: &Cluster, name: &str) -> [String; 2] {
     })
 }
 
-fn doctor(cluster: &Cluster, more: &[&str]) -> KctlOutput {
+fn doctor(cluster: &Cluster, extra_args: &[&str]) -> KctlOutput {
     let node = cluster.node("kong-1");
     let args = [
         "doctor",
@@ -62,46 +61,49 @@ fn doctor(cluster: &Cluster, more: &[&str]) -> KctlOutput {
         "-o",
         "json",
     ];
-    cluster.kctl(&[&args, more].concat())
-}
-
-#[track_caller]
-fn succeeds(ran: KctlOutput) {
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster.kctl(&[&args, extra_args].concat())
 }
 
 #[test]
 fn plugins_are_managed_with_the_certificates_that_kong_generates() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
-    succeeds(cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")));
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
-    encrypt(&node, &["admin", "status"], &[]);
+    enable_tls(&node, &["admin", "status"], &[]);
 
-    succeeds(cluster.install(&plugins::good(cluster.temp(), "second", "2.0.0")));
-    succeeds(cluster.kctl(&[
-        "config",
-        "set",
-        "second",
-        "header=x-second",
-        "--route",
-        "r",
-        "-y",
-    ]));
+    cluster
+        .install(&plugins::good(cluster.temp(), "second", "2.0.0"))
+        .ok();
+    cluster
+        .kctl(&[
+            "config",
+            "set",
+            "second",
+            "header=x-second",
+            "--route",
+            "r",
+            "-y",
+        ])
+        .ok();
     until("the configuration to act", || {
         header(&node, "/r", "x-second")
     });
 
     goes(&cluster, "golden");
-    succeeds(cluster.kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"]));
+    cluster
+        .kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"])
+        .ok();
     until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
 #[test]
 fn certificates_may_be_given_as_content_also_for_probes() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
-    let [cert, key] =
-        certificate(&cluster, "kong").map(|path| BASE64_STANDARD.encode(fs::read(path).unwrap()));
+    let [cert, key] = write_certificate(&cluster, "kong")
+        .map(|path| BASE64_STANDARD.encode(fs::read(path).unwrap()));
     let settings = [
         ("admin_ssl_cert", cert.as_str()),
         ("admin_ssl_cert_key", &key),
@@ -109,7 +111,7 @@ fn certificates_may_be_given_as_content_also_for_probes() {
         ("ssl_cert_key", &key),
         ("nginx_admin_ssl_protocols", "TLSv1.2"),
     ];
-    encrypt(&cluster.node("kong-1"), &["admin", "proxy"], &settings);
+    enable_tls(&cluster.node("kong-1"), &["admin", "proxy"], &settings);
 
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
     let install = [
@@ -120,40 +122,50 @@ fn certificates_may_be_given_as_content_also_for_probes() {
         "--probe",
         "GET /none",
     ];
-    let ran = cluster.kctl(&install);
-    assert!(ran.code != 0, "{ran:?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("404"), "{ran:?}");
-    succeeds(
-        cluster.kctl(
+
+    // The probe gets through TLS: it fails on Kong's 404, and passes if it expects that status.
+    let output = cluster.kctl(&install);
+    assert_ne!(output.code, 0, "{output:?}");
+    assert!(
+        format!("{}{}", output.out, output.err).contains("404"),
+        "{output:?}"
+    );
+
+    cluster
+        .kctl(
             &[
                 &install[..],
                 &["--probe-status", "404", "--probe-host", "api.localhost"],
             ]
             .concat(),
-        ),
-    );
+        )
+        .ok();
 }
 
 #[test]
 fn a_replaced_certificate_is_trusted_only_by_the_agent_that_verified_it() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
-    let [cert, key] = certificate(&cluster, "kong");
-    encrypt(
+    let [cert, key] = write_certificate(&cluster, "kong");
+    enable_tls(
         &node,
         &["admin"],
         &[("admin_ssl_cert", &cert), ("admin_ssl_cert_key", &key)],
     );
-    succeeds(cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")));
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
 
-    certificate(&cluster, "kong");
-    let ran = doctor(&cluster, &[]);
-    assert!(ran.code != 0, "{ran:?}");
-    assert!(ran.out.contains("ADMIN_API_UNTRUSTED"), "{ran:?}");
-    assert!(ran.out.contains(&cert), "{ran:?}");
+    // Replace the file while Kong still serves the old certificate. The doctor knows only the file.
+    write_certificate(&cluster, "kong");
+    let output = doctor(&cluster, &[]);
+    assert_ne!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("ADMIN_API_UNTRUSTED"), "{output:?}");
+    assert!(output.out.contains(&cert), "{output:?}");
 
-    succeeds(cluster.remove("golden"));
-    succeeds(doctor(&cluster, &[]));
+    // The agent still trusts the old one. Its reload makes Kong load the new one.
+    cluster.remove("golden").ok();
+    doctor(&cluster, &[]).ok();
 }
 
 #[test]
@@ -161,36 +173,42 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
     for server in ["admin", "status"] {
         let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
         let node = cluster.node("kong-1");
-        let [cert, key] = certificate(&cluster, "agent");
-        let [_, other_key] = certificate(&cluster, "other");
-        let [verify, trusted] = ["verify_client", "client_certificate"]
+        let [cert, key] = write_certificate(&cluster, "agent");
+        let [_, other_key] = write_certificate(&cluster, "other");
+        let [verify_setting, ca_setting] = ["verify_client", "client_certificate"]
             .map(|name| format!("nginx_{server}_ssl_{name}"));
-        encrypt(&node, &[server], &[(&verify, "on"), (&trusted, &cert)]);
+        enable_tls(
+            &node,
+            &[server],
+            &[(&verify_setting, "on"), (&ca_setting, &cert)],
+        );
 
-        let with_key = |key| {
+        let doctor_with_key = |key| {
             doctor(
                 &cluster,
                 &["--admin-cert-file", &cert, "--admin-key-file", key],
             )
         };
-        for (ran, said) in [
+        for (output, expected_text) in [
             (doctor(&cluster, &[]), "requires a client certificate"),
-            (with_key(&other_key), "is not the key of"),
+            (doctor_with_key(&other_key), "is not the key of"),
         ] {
-            assert!(ran.out.contains(said), "{server}: {ran:?}");
+            assert!(output.out.contains(expected_text), "{server}: {output:?}");
         }
-        succeeds(with_key(&key));
+        doctor_with_key(&key).ok();
 
         // Without the certificate, the agent could not prove a reload, so it starts none.
         let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
         let reloads = cluster.hups(&node);
-        succeeds(cluster.kctl(&[
-            "plugin",
-            "install",
-            plugin.to_str().unwrap(),
-            "--all-nodes",
-            "--detach",
-        ]));
+        cluster
+            .kctl(&[
+                "plugin",
+                "install",
+                plugin.to_str().unwrap(),
+                "--all-nodes",
+                "--detach",
+            ])
+            .ok();
         until("the operation to name the setting", || {
             cluster
                 .newest_operation()
@@ -200,6 +218,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         });
         assert_eq!(cluster.hups(&node), reloads);
 
+        // An agent that has the certificate can change the node.
         kill(&node["agent_pid"]);
         let config = agent_config(&node);
         let keys = format!("[kong]\nadmin_cert_file = {cert:?}\nadmin_key_file = {key:?}\n");
@@ -212,7 +231,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         .unwrap();
         let _agent = Daemon::agent(&config);
         cluster.wait_ended(text(&cluster.newest_operation(), "id"));
-        succeeds(cluster.install(&plugin));
-        succeeds(cluster.remove("golden"));
+        cluster.install(&plugin).ok();
+        cluster.remove("golden").ok();
     }
 }

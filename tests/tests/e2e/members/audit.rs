@@ -6,32 +6,64 @@ use kctl_tests::process::kill;
 use kctl_tests::until;
 use serde_json::Value;
 
+use crate::fixtures::exit_code;
+
+/// The end of a member's hash chain.
+#[derive(Clone, PartialEq)]
+struct ChainHead {
+    record_count: u64,
+    hash: String,
+}
+
+fn read_chain_head(cluster: &Cluster, member: &Value) -> Option<ChainHead> {
+    let url = member["http"].as_str().unwrap();
+    let (_, answer) = cluster.page(&format!("{url}/api/v1/audit"))?;
+    let head = ChainHead {
+        record_count: answer["count"].as_u64()?,
+        hash: answer["head"].as_str()?.to_owned(),
+    };
+    (head.record_count > 0).then_some(head)
+}
+
+/// The head of the chain, if all members answer with the same one.
+fn common_chain_head(cluster: &Cluster, members: &[Value]) -> Option<ChainHead> {
+    let head = read_chain_head(cluster, &members[0])?;
+    for member in &members[1..] {
+        if read_chain_head(cluster, member)? != head {
+            return None;
+        }
+    }
+    Some(head)
+}
+
 #[test]
 fn every_change_has_one_record_and_tampering_is_detected() {
     let cluster = Cluster::start(3, 1);
-    let root = cluster.temp().to_owned();
-    let source = plugins::good(&root, "noted", "1.0.0");
+    let root = cluster.temp();
+    let source = plugins::good(root, "noted", "1.0.0");
     let path = source.to_str().unwrap();
-    let ran = cluster.kctl(&["plugin", "install", path, "--all-nodes", "-m", "CHG-1042"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster
+        .kctl(&["plugin", "install", path, "--all-nodes", "-m", "CHG-1042"])
+        .ok();
     let operation = cluster.newest_operation()["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    let ran = cluster.kctl(&["cluster", "transfer-leader"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster.kctl(&["cluster", "transfer-leader"]).ok();
 
-    let all = cluster.json(&["audit"]);
-    let all = all.as_array().unwrap();
-    let seqs: Vec<_> = all.iter().map(|r| r["seq"].as_u64().unwrap()).collect();
+    let records = cluster.json(&["audit"]);
+    let records = records.as_array().unwrap();
+    let sequence_numbers: Vec<_> = records.iter().map(|r| r["seq"].as_u64().unwrap()).collect();
     assert_eq!(
-        seqs,
-        (1..=all.len() as u64).collect::<Vec<_>>(),
+        sequence_numbers,
+        (1..=records.len() as u64).collect::<Vec<_>>(),
         "without gaps, oldest first"
     );
-    let install: Vec<_> = all.iter().filter(|r| r["verb"] == "install").collect();
+
+    // The install has exactly one record, with its user, reason and request id.
+    let install: Vec<_> = records.iter().filter(|r| r["verb"] == "install").collect();
     let [install] = install.as_slice() else {
-        panic!("{all:#?}")
+        panic!("{records:#?}")
     };
     assert!(
         install["who"]
@@ -40,25 +72,27 @@ fn every_change_has_one_record_and_tampering_is_detected() {
             .starts_with("first administrator ("),
         "{install}"
     );
-    assert_eq!(
-        (install["reason"].as_str(), install["plugin"].as_str()),
-        (Some("CHG-1042"), Some("noted"))
-    );
+    assert_eq!(install["reason"].as_str(), Some("CHG-1042"));
+    assert_eq!(install["plugin"].as_str(), Some("noted"));
     assert!(
         !install["request_id"].as_str().unwrap().is_empty(),
         "{install}"
     );
-    let who = |verb: &str| {
-        all.iter()
+
+    let actor_of = |verb: &str| {
+        records
+            .iter()
             .find(|r| r["verb"] == verb)
             .map(|r| r["who"].as_str().unwrap())
     };
-    assert_eq!(who("node.register"), Some("node/kong-1"));
-    assert_eq!(who("operation.finish"), Some("control-plane"));
-    assert_eq!(who("member.configure"), Some("control-plane"));
-    let of_operation = cluster.json(&["audit", "--operation", &operation]);
+    assert_eq!(actor_of("node.register"), Some("node/kong-1"));
+    assert_eq!(actor_of("operation.finish"), Some("control-plane"));
+    assert_eq!(actor_of("member.configure"), Some("control-plane"));
+
+    // The log can be filtered.
+    let operation_records = cluster.json(&["audit", "--operation", &operation]);
     assert!(
-        of_operation
+        operation_records
             .as_array()
             .unwrap()
             .iter()
@@ -70,51 +104,43 @@ fn every_change_has_one_record_and_tampering_is_detected() {
     );
 
     // The chain is the same on every member, also after all members were killed.
-    let chain = |url: &str| -> Option<(Value, Value)> {
-        let (_, answer) = cluster.page(&format!("{url}/api/v1/audit"))?;
-        (answer["count"].as_u64()? > 0).then(|| (answer["count"].clone(), answer["head"].clone()))
-    };
     let members = cluster.members();
-    let same = || {
-        let chains: Option<Vec<_>> = members
-            .iter()
-            .map(|m| chain(m["http"].as_str().unwrap()))
-            .collect();
-        let chains = chains?;
-        chains
-            .iter()
-            .all(|c| *c == chains[0])
-            .then(|| chains[0].clone())
-    };
-    let before = until("all members to agree", same);
-    let ran = cluster.kctl(&["audit", "verify"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains(before.1.as_str().unwrap()), "{ran:?}");
+    let before = until("all members to agree", || {
+        common_chain_head(&cluster, &members)
+    });
+    let output = cluster.kctl(&["audit", "verify"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains(&before.hash), "{output:?}");
+
     for member in &members {
         kill(&member["pid"]);
     }
-    let again = until("all members to be back", same);
-    assert!(again.0.as_u64() >= before.0.as_u64());
+    let after = until("all members to be back", || {
+        common_chain_head(&cluster, &members)
+    });
+    assert!(after.record_count >= before.record_count);
 
-    let ran = cluster.kctl(&["audit", "-o", "jsonl"]);
+    // An export can be verified, and a changed or missing record breaks its chain.
+    let export = cluster.kctl(&["audit", "-o", "jsonl"]);
     let file = root.join("audit.jsonl");
     let verify = |text: &str| {
         std::fs::write(&file, text).unwrap();
         cluster.kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
     };
-    assert_eq!(verify(&ran.out).code, 0);
-    let tampered = verify(&ran.out.replace("CHG-1042", "CHG-1043"));
-    let named = format!("record {}", install["seq"]);
-    assert!(tampered.code == 1, "{tampered:?}");
-    assert!(tampered.err.contains("AUDIT_BROKEN"), "{tampered:?}");
-    assert!(tampered.err.contains(&named), "{tampered:?}");
-    let without: Vec<_> = ran
+    verify(&export.out).ok();
+    let output = verify(&export.out.replace("CHG-1042", "CHG-1043"));
+    let record_name = format!("record {}", install["seq"]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("AUDIT_BROKEN"), "{output:?}");
+    assert!(output.err.contains(&record_name), "{output:?}");
+
+    let other_lines: Vec<_> = export
         .out
         .lines()
         .filter(|l| !l.contains("CHG-1042"))
         .collect();
-    let missing = verify(&without.join("\n"));
-    assert!(missing.code == 1, "{missing:?}");
-    assert!(missing.err.contains("AUDIT_BROKEN"), "{missing:?}");
-    assert_eq!(verify("no records").code, 1);
+    let output = verify(&other_lines.join("\n"));
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("AUDIT_BROKEN"), "{output:?}");
+    assert_eq!(verify("no records").code, exit_code::ERROR);
 }

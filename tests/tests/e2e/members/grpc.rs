@@ -27,9 +27,9 @@ async fn reflect(channel: Connection, question: MessageRequest) -> ServerReflect
         host: String::new(),
         message_request: Some(question),
     };
-    let asked = tokio_stream::iter([request]);
+    let requests = tokio_stream::iter([request]);
     let mut answers = ServerReflectionClient::new(channel)
-        .server_reflection_info(asked)
+        .server_reflection_info(requests)
         .await
         .unwrap()
         .into_inner();
@@ -46,11 +46,13 @@ async fn members_support_health_checks_and_reflection() {
         let (dialer, bearer) = administrator(&cluster.dir).unwrap();
         let channel =
             InterceptedService::new(dialer.connect(&url, TIMEOUTS).await.unwrap(), bearer);
-        let asked = HealthCheckRequest {
+
+        // An empty name asks for the health of the whole server.
+        let request = HealthCheckRequest {
             service: String::new(),
         };
         let health = HealthClient::new(channel.clone())
-            .check(asked)
+            .check(request)
             .await
             .unwrap()
             .into_inner();
@@ -58,9 +60,13 @@ async fn members_support_health_checks_and_reflection() {
             health.status(),
             tonic_health::pb::health_check_response::ServingStatus::Serving
         );
-        let listed = reflect(channel.clone(), MessageRequest::ListServices(String::new())).await;
-        let Some(MessageResponse::ListServicesResponse(services)) = listed.message_response else {
-            panic!("{listed:?}")
+
+        // Reflection lists each service, and has its descriptor.
+        let list_response =
+            reflect(channel.clone(), MessageRequest::ListServices(String::new())).await;
+        let Some(MessageResponse::ListServicesResponse(services)) = list_response.message_response
+        else {
+            panic!("{list_response:?}")
         };
         let names: Vec<_> = services.service.iter().map(|s| s.name.as_str()).collect();
         for service in [
@@ -71,16 +77,18 @@ async fn members_support_health_checks_and_reflection() {
         ] {
             let name = format!("kctl.v1.{service}");
             assert!(names.contains(&name.as_str()), "{name} is not in {names:?}");
-            let found = reflect(channel.clone(), MessageRequest::FileContainingSymbol(name)).await;
+            let file_response =
+                reflect(channel.clone(), MessageRequest::FileContainingSymbol(name)).await;
             assert!(
                 matches!(
-                    found.message_response,
+                    file_response.message_response,
                     Some(MessageResponse::FileDescriptorResponse(_))
                 ),
-                "{found:?}"
+                "{file_response:?}"
             );
         }
     }
+
     tokio::task::spawn_blocking(move || drop(cluster))
         .await
         .unwrap();

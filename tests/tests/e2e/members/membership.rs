@@ -1,14 +1,17 @@
 //! Members join and leave the control plane, and a cluster is restored from a backup, while Kong keeps running.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use kctl_tests::cluster::Cluster;
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, MemberFile};
 use kctl_tests::plugins;
 use kctl_tests::process::{kill, stop};
 use kctl_tests::until;
 use serde_json::Value;
 
+use crate::fixtures::exit_code;
+
+/// The member's entry in `kctl cluster members`.
 fn member(cluster: &Cluster, id: u64) -> Option<Value> {
     let members = cluster.json(&["cluster", "members"]);
     members
@@ -19,15 +22,31 @@ fn member(cluster: &Cluster, id: u64) -> Option<Value> {
         .cloned()
 }
 
+/// The pid of one of the founding members; 0 once it has ended.
+fn member_pid(cluster: &Cluster, id: u64) -> Value {
+    let members = cluster.members();
+    members.iter().find(|member| member["id"] == id).unwrap()["pid"].clone()
+}
+
+/// Runs `kctl cluster join` as soon as the new member listens.
+fn join_when_listening(cluster: &Cluster, args: &[&str]) -> KctlOutput {
+    until("the new member to listen", || {
+        let output = cluster.kctl(&[&["cluster", "join"], args].concat());
+        (!output.err.contains("MEMBER_UNREACHABLE")).then_some(output)
+    })
+}
+
 #[test]
 fn a_member_is_replaced_while_a_plugin_is_installed() {
     let cluster = Cluster::start_with(3, 2, &["--no-restart"]);
-    let root = cluster.temp().to_owned();
-    let first = plugins::good(&root, "first", "1.0.0");
-    let second = plugins::good(&root, "second", "1.0.0");
-    assert_eq!(cluster.install(&first).code, 0);
+    let root = cluster.temp();
+    let first = plugins::good(root, "first", "1.0.0");
+    let second = plugins::good(root, "second", "1.0.0");
+    cluster.install(&first).ok();
+
+    // Keep an install paused while the membership changes.
     let path = second.to_str().unwrap();
-    let paused = [
+    let pause_flags = [
         "--all-nodes",
         "--canary",
         "1",
@@ -36,289 +55,369 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         "--detach",
     ];
     let operation = cluster
-        .kctl(&[&["plugin", "install", path], &paused[..]].concat())
+        .kctl(&[&["plugin", "install", path], &pause_flags[..]].concat())
         .ok()
         .trim()
         .to_owned();
     cluster.waits_for(&operation, "CANARY_PAUSED");
 
-    let MemberFile {
-        path: config,
-        grpc: url,
-        ..
-    } = cluster.waiting_member(4, "");
-    let _fourth = Daemon::member(&config);
-    let ran = until("the fourth member to join", || {
-        let ran = cluster.kctl(&["cluster", "join", &url, "-m", "a new machine"]);
-        // The member may not listen yet.
-        (!ran.err.contains("MEMBER_UNREACHABLE")).then_some(ran)
-    });
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let held = std::fs::read_dir(root.join("data-4/artifacts"))
+    let (_fourth_member, fourth_address) = add_fourth_member(&cluster);
+    let removed_id = remove_leader(&cluster);
+    cluster.promote(&operation);
+    let status = cluster.wait_ended(&operation);
+    assert_eq!(status["phase"], "Succeeded", "{status:#}");
+
+    assert_removed_member_stays_down(&cluster, removed_id);
+    assert_id_cannot_be_reused(&cluster, removed_id);
+    assert_agents_follow_fourth_member(&cluster, &fourth_address);
+    assert_replacement_is_audited(&cluster, removed_id);
+    assert_removals_keep_the_quorum(&cluster, &fourth_address);
+}
+
+/// Adds member 4, and checks that it votes only with all artifacts. Also returns its address.
+fn add_fourth_member(cluster: &Cluster) -> (Daemon, String) {
+    let config = cluster.waiting_member(4, "");
+    let process = Daemon::member(&config.path);
+    join_when_listening(cluster, &[&config.grpc, "-m", "a new machine"]).ok();
+    let artifact_count = std::fs::read_dir(cluster.temp().join("data-4/artifacts"))
         .unwrap()
         .count();
-    assert!(held >= 2, "it became a voter with only {held} artifacts");
-    // A new leader knows this only after it has asked the members.
-    let fourth = until("the leader to know the fourth member's artifacts", || {
-        member(&cluster, 4).filter(|fourth| fourth["artifacts_missing"].is_u64())
-    });
-    assert_eq!(
-        (
-            fourth["role"].as_str(),
-            fourth["artifacts_missing"].as_u64()
-        ),
-        (Some("voter"), Some(0)),
-        "{fourth}"
+    assert!(
+        artifact_count >= 2,
+        "it became a voter with only {artifact_count} artifacts"
     );
 
+    // A new leader knows this only after it has asked the members.
+    let fourth = until("the leader to know the fourth member's artifacts", || {
+        member(cluster, 4).filter(|fourth| fourth["artifacts_missing"].is_u64())
+    });
+    assert_eq!(fourth["role"].as_str(), Some("voter"), "{fourth}");
+    assert_eq!(fourth["artifacts_missing"].as_u64(), Some(0), "{fourth}");
+
+    (process, fourth["address"].as_str().unwrap().to_owned())
+}
+
+/// Removes a founding member while it leads, and returns its id.
+fn remove_leader(cluster: &Cluster) -> u64 {
     if cluster.leader_id() == 4 {
-        assert_eq!(cluster.kctl(&["cluster", "transfer-leader"]).code, 0);
+        cluster.kctl(&["cluster", "transfer-leader"]).ok();
     }
     let leader = cluster.leader();
     let id = leader["id"].to_string();
-    let refused = cluster.kctl(&["cluster", "remove", &id]);
-    assert_eq!(refused.code, 64, "{refused:?}");
-    let ran = cluster.kctl(&["cluster", "remove", &id, "--yes"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_ne!(cluster.leader_id(), leader["id"]);
-    cluster.promote(&operation);
-    let view = cluster.wait_ended(&operation);
-    assert_eq!(view["phase"], "Succeeded", "{view:#}");
+    let output = cluster.kctl(&["cluster", "remove", &id]);
+    assert_eq!(output.code, exit_code::USAGE, "{output:?}");
 
-    // The removed member's process ends and logs the next step. It cannot start again.
+    cluster.kctl(&["cluster", "remove", &id, "--yes"]).ok();
+    assert_ne!(cluster.leader_id(), leader["id"]);
+    leader["id"].as_u64().unwrap()
+}
+
+/// The removed member's process ends and logs the next step. It cannot start again.
+fn assert_removed_member_stays_down(cluster: &Cluster, id: u64) {
     until("the removed member to end", || {
-        let pid = cluster
-            .members()
-            .into_iter()
-            .find(|m| m["id"] == leader["id"])
-            .unwrap()["pid"]
-            .clone();
-        (pid == 0).then_some(())
+        (member_pid(cluster, id) == 0).then_some(())
     });
     let log = std::fs::read_to_string(cluster.dir.join(format!("log/member-{id}.log"))).unwrap();
     assert!(log.contains("MEMBER_REMOVED"), "{log}");
     assert!(log.contains("a new id"), "{log}");
-    let old = cluster.dir.join(format!("members/{id}/member.toml"));
-    let mut again = Daemon::member(&old);
-    assert_eq!(until("the member to end", || again.ended()), Some(1));
-    assert!(again.said().contains("MEMBER_REMOVED"), "{}", again.said());
 
-    // A member id cannot be reused, not even by a new member.
-    let MemberFile {
-        path: config,
-        grpc: url,
-        ..
-    } = cluster.waiting_member(leader["id"].as_u64().unwrap(), "");
-    let _impostor = Daemon::member(&config);
-    let ran = until("the impostor to listen", || {
-        let ran = cluster.kctl(&["cluster", "join", &url]);
-        (!ran.err.contains("MEMBER_UNREACHABLE")).then_some(ran)
-    });
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("MEMBER_ID_REUSED"), "{ran:?}");
+    let old_config = cluster.dir.join(format!("members/{id}/member.toml"));
+    let mut restarted_member = Daemon::member(&old_config);
+    assert_eq!(
+        until("the member to end", || restarted_member.ended()),
+        Some(1)
+    );
+    assert!(
+        restarted_member.said().contains("MEMBER_REMOVED"),
+        "{}",
+        restarted_member.said()
+    );
+}
 
-    // Agents learn the new member's address, and work with any leader.
+/// I18: a member id is never reused, not even by a member with an empty store.
+fn assert_id_cannot_be_reused(cluster: &Cluster, id: u64) {
+    let config = cluster.waiting_member(id, "");
+    let _impostor = Daemon::member(&config.path);
+    let output = join_when_listening(cluster, &[&config.grpc]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("MEMBER_ID_REUSED"), "{output:?}");
+}
+
+/// The agents learn the new member's address, and work with it as their leader.
+fn assert_agents_follow_fourth_member(cluster: &Cluster, address: &str) {
     for node in cluster.nodes() {
         let path = Path::new(node["agent_dir"].as_str().unwrap()).join("members");
         until("the agent to save the new member's address", || {
-            let fourth = fourth["address"].as_str().unwrap();
             std::fs::read_to_string(&path)
                 .ok()
-                .filter(|t| t.contains(fourth))
+                .filter(|addresses| addresses.contains(address))
         });
     }
-    let ran = cluster.kctl(&["cluster", "transfer-leader", "4"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(cluster.json(&["cluster", "status"])["leader"], 4);
-    let ran = cluster.remove("first");
-    assert_eq!(ran.code, 0, "{ran:?}");
 
+    cluster.kctl(&["cluster", "transfer-leader", "4"]).ok();
+    assert_eq!(cluster.json(&["cluster", "status"])["leader"], 4);
+    cluster.remove("first").ok();
+}
+
+fn assert_replacement_is_audited(cluster: &Cluster, removed_id: u64) {
     let records = cluster.json(&["audit"]);
-    let has = |verb: &str, id: &str| {
+    let has_record = |verb: &str, id: &str| {
         records
             .as_array()
             .unwrap()
             .iter()
             .any(|r| r["verb"] == verb && r["member"] == id)
     };
-    assert!(has("member.admit", "4"), "{records:#}");
-    assert!(has("member.dismiss", &id), "{records:#}");
-
-    // With one of three members down, removing another would lose the quorum.
-    let other = member_beside(&cluster, &[4]);
-    kill(
-        &cluster
-            .members()
-            .into_iter()
-            .find(|m| m["id"] == other)
-            .unwrap()["pid"],
+    assert!(has_record("member.admit", "4"), "{records:#}");
+    assert!(
+        has_record("member.dismiss", &removed_id.to_string()),
+        "{records:#}"
     );
-    let third = member_beside(&cluster, &[4, other]);
+}
+
+fn assert_removals_keep_the_quorum(cluster: &Cluster, fourth_address: &str) {
+    // With one of three members down, removing another would lose the quorum.
+    let dead_id = other_member_id(cluster, &[4]);
+    kill(&member_pid(cluster, dead_id));
+    let live_id = other_member_id(cluster, &[4, dead_id]);
     until("the dead member to be reported", || {
-        (member(&cluster, other)?["state"] == "unreachable").then_some(())
+        (member(cluster, dead_id)?["state"] == "unreachable").then_some(())
     });
-    let ran = cluster.kctl(&["cluster", "remove", &third.to_string(), "--yes"]);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("MEMBER_QUORUM"), "{ran:?}");
-    let MemberFile { path: config, .. } =
-        cluster.waiting_member(5, &format!("{:?}", fourth["address"].as_str().unwrap()));
+    let output = cluster.kctl(&["cluster", "remove", &live_id.to_string(), "--yes"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("MEMBER_QUORUM"), "{output:?}");
+
+    // After a fifth member has joined, the dead one can be removed.
+    let MemberFile { path: config, .. } = cluster.waiting_member(5, &format!("{fourth_address:?}"));
     let _fifth = Daemon::member(&config);
     until(
         "the fifth member, which joins without a command, to vote",
-        || (member(&cluster, 5)?["role"] == "voter").then_some(()),
+        || (member(cluster, 5)?["role"] == "voter").then_some(()),
     );
-    let ran = cluster.kctl(&["cluster", "remove", &other.to_string(), "--yes"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster
+        .kctl(&["cluster", "remove", &dead_id.to_string(), "--yes"])
+        .ok();
 }
 
 #[test]
 fn a_founder_that_lost_its_data_ends_and_is_replaced() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
-    let lost = cluster.leader();
-    let id = lost["id"].as_u64().unwrap();
-    stop(&lost["pid"]);
-    std::fs::remove_dir_all(lost["data_dir"].as_str().unwrap()).unwrap();
+    let founder = cluster.leader();
+    let id = founder["id"].as_u64().unwrap();
+    stop(&founder["pid"]);
+    std::fs::remove_dir_all(founder["data_dir"].as_str().unwrap()).unwrap();
 
-    let mut again = Daemon::member(&cluster.member_config(id));
-    assert_eq!(until("the member to end", || again.ended()), Some(1));
-    let said = again.said();
-    assert!(said.contains("MEMBER_ID_REUSED"), "{said}");
-    assert!(
-        said.contains(&format!("kctl cluster remove {id}")),
-        "{said}"
+    let mut restarted_member = Daemon::member(&cluster.member_config(id));
+    assert_eq!(
+        until("the member to end", || restarted_member.ended()),
+        Some(1)
     );
+    let log = restarted_member.said();
+    assert!(log.contains("MEMBER_ID_REUSED"), "{log}");
+    assert!(log.contains(&format!("kctl cluster remove {id}")), "{log}");
 
     until("the others to remove it", || {
-        (cluster
-            .kctl(&["cluster", "remove", &id.to_string(), "--yes"])
-            .code
-            == 0)
-            .then_some(())
+        let output = cluster.kctl(&["cluster", "remove", &id.to_string(), "--yes"]);
+        (output.code == 0).then_some(())
     });
-    let asks = member(&cluster, member_beside(&cluster, &[id])).unwrap()["address"].to_string();
-    let _fourth = Daemon::member(&cluster.waiting_member(4, &asks).path);
+    let join_address =
+        member(&cluster, other_member_id(&cluster, &[id])).unwrap()["address"].to_string();
+    let _fourth = Daemon::member(&cluster.waiting_member(4, &join_address).path);
     until("its replacement to vote", || {
         (member(&cluster, 4)?["role"] == "voter").then_some(())
     });
 }
 
-fn member_beside(cluster: &Cluster, known: &[u64]) -> u64 {
+/// The id of a member that is not in `excluded_ids`.
+fn other_member_id(cluster: &Cluster, excluded_ids: &[u64]) -> u64 {
     let members = cluster.json(&["cluster", "members"]);
     let ids = members
         .as_array()
         .unwrap()
         .iter()
         .map(|m| m["id"].as_u64().unwrap());
-    ids.into_iter().find(|id| !known.contains(id)).unwrap()
+    ids.into_iter()
+        .find(|id| !excluded_ids.contains(id))
+        .unwrap()
 }
 
 #[test]
 fn restoring_an_older_backup_does_not_change_the_nodes() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    let root = cluster.temp().to_owned();
-    let good = |name: &str, version: &str| plugins::good(&root, name, version);
-    assert_eq!(cluster.install(&good("kept", "1.0.0")).code, 0);
-    assert_eq!(cluster.install(&good("moved", "1.0.0")).code, 0);
-    let file = root.join("backup.tar");
+    let root = cluster.temp();
+    let good = |name: &str, version: &str| plugins::good(root, name, version);
+    cluster.install(&good("kept", "1.0.0")).ok();
+    cluster.install(&good("moved", "1.0.0")).ok();
+    let backup_file = root.join("backup.tar");
+    take_backup(&cluster, &backup_file);
+
+    // After the backup, one plugin is added, one upgraded and one removed.
+    cluster.install(&good("later", "1.0.0")).ok();
+    cluster.install(&good("moved", "2.0.0")).ok();
+    cluster.remove("kept").ok();
+    let before = snapshot_nodes(&cluster);
+
+    // The restored cluster has a new epoch, so the nodes follow it only after an approval.
+    let config = kill_member_and_restore(&cluster, &backup_file);
+    let _restored_member = Daemon::member(&config);
+    wait_until_nodes_are_rejected(&cluster);
+    assert_eq!(snapshot_nodes(&cluster), before);
+    approve_nodes(&cluster);
+    assert_eq!(
+        snapshot_nodes(&cluster),
+        before,
+        "the nodes must not change"
+    );
+    assert_restore_is_audited(&cluster);
+
+    // A person repeats the changes that the backup lacks. The nodes have them already, so they only
+    // delete what they fetched of the older release, and no Kong reloads.
+    cluster.kctl(&["node", "adopt", "kong-1", "later"]).ok();
+    cluster.install(&root.join("moved-2.0.0")).ok();
+    until("the nodes to look as before", || {
+        (snapshot_nodes(&cluster) == before).then_some(())
+    });
+
+    cluster.remove("kept").ok();
+    assert_eq!(
+        cluster.loaded_on("later"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
+    assert_eq!(
+        cluster.loaded_on("moved"),
+        vec![Some("2.0.0".to_owned()); 2]
+    );
+    assert_eq!(cluster.loaded_on("kept"), vec![None; 2]);
+}
+
+fn take_backup(cluster: &Cluster, file: &Path) {
     let path = file.to_str().unwrap();
-    let ran = cluster.kctl(&["cluster", "backup", path]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster.kctl(&["cluster", "backup", path]).ok();
     assert_eq!(
         cluster.kctl(&["cluster", "backup", path]).code,
-        6,
+        exit_code::CONFLICT,
         "a backup must not overwrite another"
     );
-    let told = cluster.json(&["cluster", "inspect", path]);
+
+    let backup = cluster.json(&["cluster", "inspect", path]);
     assert_eq!(
-        told["manifest"]["plugins"].as_array().unwrap().len(),
+        backup["manifest"]["plugins"].as_array().unwrap().len(),
         2,
-        "{told:#}"
+        "{backup:#}"
     );
+}
 
-    assert_eq!(cluster.install(&good("later", "1.0.0")).code, 0);
-    assert_eq!(cluster.install(&good("moved", "2.0.0")).code, 0);
-    assert_eq!(cluster.remove("kept").code, 0);
-    let nodes = cluster.nodes();
-    let look = || {
-        let names = ["kept", "moved", "later"];
-        let files = |n: &Value| names.map(|name| cluster.files(n, name));
-        nodes
-            .iter()
-            .map(|n| (cluster.footprint(n), files(n), cluster.hups(n)))
-            .collect::<Vec<_>>()
-    };
-    let before = look();
+/// What a restore must not change on a node.
+#[derive(Debug, PartialEq)]
+struct NodeSnapshot {
+    footprint: String,
+    plugin_files: [Vec<PathBuf>; 3],
+    reloads: usize,
+}
 
-    let old = cluster.members()[0].clone();
-    kill(&old["pid"]);
+fn snapshot_nodes(cluster: &Cluster) -> Vec<NodeSnapshot> {
+    cluster
+        .nodes()
+        .iter()
+        .map(|node| NodeSnapshot {
+            footprint: cluster.footprint(node),
+            plugin_files: ["kept", "moved", "later"].map(|name| cluster.files(node, name)),
+            reloads: cluster.hups(node),
+        })
+        .collect()
+}
+
+/// Kills the only member, and restores the backup into a new data directory. Returns the
+/// configuration of the restored member.
+fn kill_member_and_restore(cluster: &Cluster, file: &Path) -> PathBuf {
+    let root = cluster.temp();
+    let old_member = cluster.members()[0].clone();
+    kill(&old_member["pid"]);
     let config = root.join("restored.toml");
     let text = std::fs::read_to_string(cluster.dir.join("members/1/member.toml")).unwrap();
     let data = root.join("restored");
     std::fs::write(
         &config,
-        text.replace(old["data_dir"].as_str().unwrap(), data.to_str().unwrap()),
+        text.replace(
+            old_member["data_dir"].as_str().unwrap(),
+            data.to_str().unwrap(),
+        ),
     )
     .unwrap();
     let restore = [
         "cluster",
         "restore",
-        path,
+        file.to_str().unwrap(),
         "--config",
         config.to_str().unwrap(),
     ];
-    let cut = root.join("cut.tar");
-    std::fs::write(&cut, &std::fs::read(&file).unwrap()[..3_000]).unwrap();
-    let ran = cluster.kctl(&[
+
+    // A truncated backup is rejected.
+    let truncated_backup = root.join("cut.tar");
+    std::fs::write(&truncated_backup, &std::fs::read(file).unwrap()[..3_000]).unwrap();
+    let output = cluster.kctl(&[
         "cluster",
         "restore",
-        cut.to_str().unwrap(),
-        restore[3],
-        restore[4],
+        truncated_backup.to_str().unwrap(),
+        "--config",
+        config.to_str().unwrap(),
     ]);
-    assert!(ran.code == 1, "{ran:?}");
-    assert!(ran.err.contains("BACKUP_DAMAGED"), "{ran:?}");
-    assert!(!data.exists(), "{ran:?}");
-    let done = cluster.json(&restore);
-    assert!(
-        done["epoch"].as_u64() > done["former_epoch"].as_u64(),
-        "{done}"
-    );
-    let ran = cluster.kctl(&restore);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("RESTORE_NOT_EMPTY"), "{ran:?}");
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("BACKUP_DAMAGED"), "{output:?}");
+    assert!(!data.exists(), "{output:?}");
 
-    let _restored = Daemon::member(&config);
-    let state = |id: &str| {
-        let ran = cluster.kctl(&["node", "get", id, "-o", "json"]);
-        serde_json::from_str::<Value>(&ran.out).ok()
-    };
-    for node in &nodes {
+    let report = cluster.json(&restore);
+    assert!(
+        report["epoch"].as_u64() > report["former_epoch"].as_u64(),
+        "{report}"
+    );
+
+    // So is a second restore into the same directory.
+    let output = cluster.kctl(&restore);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("RESTORE_NOT_EMPTY"), "{output:?}");
+
+    config
+}
+
+/// `None` while the restored member does not answer yet.
+fn get_node(cluster: &Cluster, id: &str) -> Option<Value> {
+    cluster.try_json(&["node", "get", id])
+}
+
+fn wait_until_nodes_are_rejected(cluster: &Cluster) {
+    for node in cluster.nodes() {
         let id = node["id"].as_str().unwrap();
         until("the node to be rejected", || {
-            let view = state(id)?;
-            let told = view["conditions"].to_string();
-            (view["state"] == "Refused" && told.contains("EPOCH_CHANGED")).then_some(())
+            let status = get_node(cluster, id)?;
+            let conditions = status["conditions"].to_string();
+            (status["state"] == "Refused" && conditions.contains("EPOCH_CHANGED")).then_some(())
         });
         until("its agent to log the rejection", || {
             let log =
                 std::fs::read_to_string(cluster.dir.join(format!("log/agent-{id}.log"))).ok()?;
-            let told =
+            let is_logged =
                 log.contains("EPOCH_CHANGED") && log.contains(&format!("kctl node approve {id}"));
-            told.then_some(())
+            is_logged.then_some(())
         });
     }
-    assert_eq!(look(), before);
-    assert_eq!(cluster.kctl(&["node", "approve"]).code, 64);
-    let ran = cluster.kctl(&[
-        "node",
-        "approve",
-        "--all-nodes",
-        "-m",
-        "the machine was lost",
-    ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let plugin = |view: &Value, name: &str| {
-        view["plugins"]
+}
+
+/// Approves all nodes, and checks how they report their differences from the backup.
+fn approve_nodes(cluster: &Cluster) {
+    assert_eq!(cluster.kctl(&["node", "approve"]).code, exit_code::USAGE);
+
+    cluster
+        .kctl(&[
+            "node",
+            "approve",
+            "--all-nodes",
+            "-m",
+            "the machine was lost",
+        ])
+        .ok();
+    let plugin = |status: &Value, name: &str| {
+        status["plugins"]
             .as_array()
             .unwrap()
             .iter()
@@ -326,26 +425,30 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
             .cloned()
             .unwrap_or_default()
     };
-    for node in &nodes {
-        let view = until("the node to follow the restored cluster", || {
-            let view = state(node["id"].as_str().unwrap())?;
-            (view["state"] == "Live" && plugin(&view, "moved")["state"] == "held").then_some(view)
+
+    // Plugins that differ from the backup are held as they are.
+    for node in cluster.nodes() {
+        let status = until("the node to follow the restored cluster", || {
+            let status = get_node(cluster, node["id"].as_str().unwrap())?;
+            (status["state"] == "Live" && plugin(&status, "moved")["state"] == "held")
+                .then_some(status)
         });
         assert_eq!(
-            plugin(&view, "kept")["code"],
+            plugin(&status, "kept")["code"],
             "HELD_AFTER_RESTORE",
-            "{view:#}"
+            "{status:#}"
         );
-        let found = view["found"].as_array().unwrap();
+        let unmanaged_plugins = status["found"].as_array().unwrap();
         assert!(
-            found
+            unmanaged_plugins
                 .iter()
                 .any(|f| f["name"] == "later" && f["method"] == "store"),
-            "{view:#}"
+            "{status:#}"
         );
     }
-    assert_eq!(look(), before, "the nodes must not change");
+}
 
+fn assert_restore_is_audited(cluster: &Cluster) {
     let records = cluster.json(&["audit"]);
     let verbs: Vec<_> = records
         .as_array()
@@ -360,26 +463,4 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
         0,
         "the chain must continue after the restore"
     );
-
-    // Plugins that the restored cluster does not know are adopted. Where its state differs from the nodes, a person
-    // decides.
-    let ran = cluster.kctl(&["node", "adopt", "kong-1", "later"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let ran = cluster.install(&root.join("moved-2.0.0"));
-    assert_eq!(ran.code, 0, "{ran:?}");
-    // The nodes had everything already. They delete what they fetched of the older release, and no Kong reloads.
-    until("the nodes to look as before", || {
-        (look() == before).then_some(())
-    });
-    let ran = cluster.remove("kept");
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(
-        cluster.loaded_on("later"),
-        vec![Some("1.0.0".to_owned()); 2]
-    );
-    assert_eq!(
-        cluster.loaded_on("moved"),
-        vec![Some("2.0.0".to_owned()); 2]
-    );
-    assert_eq!(cluster.loaded_on("kept"), vec![None; 2]);
 }

@@ -1,5 +1,7 @@
 //! `kctl doctor --local` on nodes that were broken on purpose: it reports the true cause first, and repairs it where it
 //! says so. `KCTL_TEST_KONG` names a real Kong to use instead of the stand-in.
+//!
+//! In a finding, `can_fix` says that `--fix` repairs it, and `asks` that the repair needs `--yes`.
 
 mod faults;
 mod fixture;
@@ -15,84 +17,78 @@ use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::{skip, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::exit_code;
 use crate::fixtures::node::{Node, SCHEMA, handler};
+use crate::fixtures::output::assert_contains;
 use fixture::{
-    codes, doctor, first, healed, load, place, ran, replace, tree, use_it, with_plugins,
+    assert_fix_heals, configure_plugin, doctor, doctor_exit_code, edit_conf, expect_first_finding,
+    finding_codes, node_with_plugins, plugin_dir, prepare_and_reload, run_doctor, write_plugin,
 };
 
 #[test]
 fn a_healthy_node_has_no_findings_and_is_not_changed() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
     let footprint = node.footprint();
-    let (exit, report) = doctor(&node, &[]);
-    assert_eq!(exit, 0, "{report:#}");
+    let (exit_status, report) = doctor(&node, &[]);
+    assert_eq!(exit_status, 0, "{report:#}");
     assert_eq!(report["status"], "ok");
     assert!(report["passed"].as_array().unwrap().len() > 5, "{report:#}");
-    assert_eq!(doctor(&node, &["--fix"]).0, 0);
+    assert_eq!(doctor_exit_code(&node, &["--fix"]), 0);
     assert_eq!(node.footprint(), footprint);
-    let shown = ran(&node, &[]);
+
+    let output = run_doctor(&node, &[]);
     assert!(
-        shown.out.lines().all(|line| line.starts_with('✔')),
-        "{shown:?}"
+        output.out.lines().all(|line| line.starts_with('✔')),
+        "{output:?}"
     );
-    assert!(!shown.err.is_empty(), "{shown:?}");
+    assert!(!output.err.is_empty(), "{output:?}");
 }
 
 #[test]
 fn a_plugin_in_use_is_listed_again() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
-    use_it(&node, "foo");
-    replace(&node, "plugins = bundled,foo", "plugins = bundled");
-    load(&node);
+    configure_plugin(&node, "foo");
+    edit_conf(&node, "plugins = bundled,foo", "plugins = bundled");
+    prepare_and_reload(&node);
     let finding = until("doctor to report NOT_READY", || {
         let (_, report) = doctor(&node, &[]);
-        codes(&report)
+        finding_codes(&report)
             .contains(&"NOT_READY")
             .then(|| report["findings"][0].clone())
     });
-    assert_eq!(
-        (&finding["code"], &finding["subject"], &finding["can_fix"]),
-        (&"IN_USE_NOT_ENABLED".into(), &"foo".into(), &true.into())
-    );
-    healed(&node, &[]);
+    assert_eq!(finding["code"], "IN_USE_NOT_ENABLED");
+    assert_eq!(finding["subject"], "foo");
+    assert_eq!(finding["can_fix"], true);
+    assert_fix_heals(&node, &[]);
     assert!(node.read_conf().contains("plugins = bundled,foo"));
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
 }
 
 #[test]
 fn an_unused_plugin_without_files_is_removed_from_the_list() {
-    let node = with_plugins("plugins = bundled", &[]);
+    let node = node_with_plugins("plugins = bundled", &[]);
     node.start();
-    replace(&node, "plugins = bundled", "plugins = bundled,ghost");
-    load(&node);
-    let finding = first(&node, "NO_HANDLER");
-    assert!(
-        finding["message"]
-            .as_str()
-            .unwrap()
-            .contains("ghost is enabled but not installed"),
-        "{finding:#}"
+    edit_conf(&node, "plugins = bundled", "plugins = bundled,ghost");
+    prepare_and_reload(&node);
+    let finding = expect_first_finding(&node, "NO_HANDLER");
+    assert_contains(
+        finding["message"].as_str().unwrap(),
+        "ghost is enabled but not installed",
     );
-    assert!(
-        finding["kong_says"]
-            .as_str()
-            .unwrap()
-            .contains("ghost plugin is enabled but not installed"),
-        "{finding:#}"
+    assert_contains(
+        finding["kong_says"].as_str().unwrap(),
+        "ghost plugin is enabled but not installed",
     );
-    healed(&node, &[]);
-    assert!(
-        node.read_conf().contains("plugins = bundled\n"),
-        "{}",
-        node.read_conf()
-    );
+    assert_fix_heals(&node, &[]);
+    assert_contains(&node.read_conf(), "plugins = bundled\n");
     assert_eq!(node.get("/").unwrap().0, 200);
 }
 
 #[test]
 fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
+    // The expected finding, handler.lua and schema.lua.
     let cases: [(&str, Option<&str>, Option<&str>); 8] = [
         (
             "NO_SCHEMA",
@@ -139,19 +135,24 @@ fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
             Some(SCHEMA),
         ),
     ];
-    let node = with_plugins("plugins = bundled,bad", &["bad"]);
+    let node = node_with_plugins("plugins = bundled,bad", &["bad"]);
+
     for (code, handler, schema) in cases {
-        fs::remove_dir_all(tree(&node, "bad")).unwrap();
-        fs::create_dir_all(tree(&node, "bad")).unwrap();
+        fs::remove_dir_all(plugin_dir(&node, "bad")).unwrap();
+        fs::create_dir_all(plugin_dir(&node, "bad")).unwrap();
         for (file, text) in [("handler.lua", handler), ("schema.lua", schema)] {
             if let Some(text) = text {
-                fs::write(tree(&node, "bad").join(file), text.replace("NAME", "bad")).unwrap();
+                fs::write(
+                    plugin_dir(&node, "bad").join(file),
+                    text.replace("NAME", "bad"),
+                )
+                .unwrap();
             }
         }
-        let finding = first(&node, code);
+        let finding = expect_first_finding(&node, code);
         assert_eq!(finding["subject"], "bad", "{finding:#}");
         let (_, report) = doctor(&node, &[]);
-        assert!(codes(&report).contains(&"KONG_DOWN"), "{report:#}");
+        assert!(finding_codes(&report).contains(&"KONG_DOWN"), "{report:#}");
     }
 }
 
@@ -160,27 +161,33 @@ fn files_that_workers_cannot_read_are_made_readable() {
     if !rustix::process::geteuid().is_root() {
         return skip("only root can run workers as another user");
     }
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
-    let set =
+    let set_mode =
         |path: PathBuf, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-    set(tree(&node, "foo").join("handler.lua"), 0o600);
-    set(tree(&node, "foo"), 0o700);
-    let (exit, report) = doctor(&node, &[]);
+    set_mode(plugin_dir(&node, "foo").join("handler.lua"), 0o600);
+    set_mode(plugin_dir(&node, "foo"), 0o700);
+    let (exit_status, report) = doctor(&node, &[]);
+
     // The stand-in's workers run as the user who started them.
-    if exit == 0 {
+    if exit_status == 0 {
         assert!(std::env::var_os("KCTL_TEST_KONG").is_none(), "{report:#}");
         node.stop();
     }
-    let finding = first(&node, "FILES_UNREADABLE");
+
+    let finding = expect_first_finding(&node, "FILES_UNREADABLE");
     assert!(
         finding["details"].to_string().contains("handler.lua"),
         "{finding:#}"
     );
+
     let (_, report) = doctor(&node, &["--fix"]);
-    assert!(!codes(&report).contains(&"FILES_UNREADABLE"), "{report:#}");
+    assert!(
+        !finding_codes(&report).contains(&"FILES_UNREADABLE"),
+        "{report:#}"
+    );
     assert_eq!(
-        fs::metadata(tree(&node, "foo").join("handler.lua"))
+        fs::metadata(plugin_dir(&node, "foo").join("handler.lua"))
             .unwrap()
             .permissions()
             .mode()
@@ -191,7 +198,7 @@ fn files_that_workers_cannot_read_are_made_readable() {
 
 #[test]
 fn miswritten_lines_of_kong_conf_are_corrected() {
-    for (code, line, allowed) in [
+    for (code, line, is_fixed_without_consent) in [
         ("CONF_KEY_UNKNOWN", "plugin = bundled,foo", true),
         ("CONF_KEY_UNKNOWN", "plugins: bundled,foo", true),
         ("PLUGINS_QUOTED", "plugins = \"bundled,foo\"", true),
@@ -209,55 +216,54 @@ fn miswritten_lines_of_kong_conf_are_corrected() {
         ),
         ("PLUGINS_EMPTY", "plugins =", false),
     ] {
-        let node = with_plugins("plugins = bundled,foo", &["foo"]);
+        let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
         node.start();
-        use_it(&node, "foo");
-        replace(&node, "plugins = bundled,foo", line);
-        let finding = first(&node, code);
-        assert_eq!(
-            (&finding["can_fix"], &finding["asks"]),
-            (&true.into(), &(!allowed).into()),
-            "{finding:#}"
-        );
-        if !allowed {
+        configure_plugin(&node, "foo");
+        edit_conf(&node, "plugins = bundled,foo", line);
+        let finding = expect_first_finding(&node, code);
+        assert_eq!(finding["can_fix"], true, "{finding:#}");
+        assert_eq!(finding["asks"], !is_fixed_without_consent, "{finding:#}");
+
+        if !is_fixed_without_consent {
             let before = node.read_conf();
-            let denied = ran(&node, &["--fix"]);
-            assert_eq!(denied.code, 64, "{denied:?}");
-            assert!(denied.err.contains("CONSENT_REQUIRED"), "{denied:?}");
+            let output = run_doctor(&node, &["--fix"]);
+            assert_eq!(output.code, exit_code::USAGE, "{output:?}");
+            assert!(output.err.contains("CONSENT_REQUIRED"), "{output:?}");
             assert_eq!(node.read_conf(), before);
         }
-        let footprint = node.workers();
-        healed(&node, if allowed { &[] } else { &["--yes"] });
-        assert_ne!(node.workers(), footprint, "Kong must have reloaded");
-        assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"), "{code}");
-        assert!(
-            node.read_conf().contains("plugins = bundled,foo"),
-            "{}",
-            node.read_conf()
+        let workers_before = node.workers();
+        assert_fix_heals(
+            &node,
+            if is_fixed_without_consent {
+                &[]
+            } else {
+                &["--yes"]
+            },
         );
+        assert_ne!(node.workers(), workers_before, "Kong must have reloaded");
+        assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"), "{code}");
+        assert_contains(&node.read_conf(), "plugins = bundled,foo");
     }
 }
 
 #[test]
 fn a_second_lua_package_path_that_hides_plugins_is_repaired() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
     let before = node.read_conf();
     node.write_conf(&format!(
         "{before}lua_package_path = /srv/more/?.lua;;   # for the next one\n"
     ));
-    let finding = first(&node, "CONF_KEY_TWICE");
-    assert_eq!(
-        (&finding["subject"], &finding["asks"]),
-        (&"lua_package_path".into(), &true.into()),
-        "{finding:#}"
-    );
+    let finding = expect_first_finding(&node, "CONF_KEY_TWICE");
+    assert_eq!(finding["subject"], "lua_package_path", "{finding:#}");
+    assert_eq!(finding["asks"], true, "{finding:#}");
     assert!(
         finding["details"].to_string().contains("the files of foo"),
         "{finding:#}"
     );
-    healed(&node, &["--yes"]);
+    assert_fix_heals(&node, &["--yes"]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
+
     let after = node.read_conf();
     assert!(after.contains("plugins = bundled,foo"), "{after}");
     assert!(after.ends_with("   # for the next one\n"), "{after}");
@@ -265,73 +271,75 @@ fn a_second_lua_package_path_that_hides_plugins_is_repaired() {
 
 #[test]
 fn only_ignored_settings_cause_warnings() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     let before = node.read_conf();
     let dictionaries =
         "nginx_http_lua_shared_dict = foos 1m\nnginx_http_lua_shared_dict = bars 1m\n";
     node.write_conf(&format!("{before}log_level: debug\n{dictionaries}"));
     node.start();
-    let (exit, report) = doctor(&node, &[]);
+    let (exit_status, report) = doctor(&node, &[]);
+    assert_eq!(exit_status, exit_code::FINDINGS, "{report:#}");
     assert_eq!(
-        (exit, codes(&report)),
-        (2, vec!["CONF_KEY_UNKNOWN", "CONF_KEY_TWICE"]),
+        finding_codes(&report),
+        vec!["CONF_KEY_UNKNOWN", "CONF_KEY_TWICE"],
         "{report:#}"
     );
+
     let fix = report["findings"][1]["fix"].as_str().unwrap();
     assert!(
         fix.contains("`nginx_http_lua_shared_dict = foos 1m; lua_shared_dict bars 1m`"),
         "{fix}"
     );
 
-    let wide: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(node.conf(), wide).unwrap();
-    assert_eq!(first(&node, "CONF_UTF16")["severity"], "error");
+    let utf16: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(node.conf(), utf16).unwrap();
+    assert_eq!(
+        expect_first_finding(&node, "CONF_UTF16")["severity"],
+        "error"
+    );
 }
 
 #[test]
 fn changes_that_kong_has_not_loaded_are_found_and_loaded() {
-    let node = with_plugins("plugins = bundled", &["foo"]);
+    let node = node_with_plugins("plugins = bundled", &["foo"]);
     node.start();
-    replace(&node, "plugins = bundled", "plugins = bundled,foo");
-    first(&node, "CONF_NOT_PREPARED");
+    edit_conf(&node, "plugins = bundled", "plugins = bundled,foo");
+    expect_first_finding(&node, "CONF_NOT_PREPARED");
     let conf = node.conf();
     let prefix = node.prefix();
-    let prepared = node.kong(&[
+    let output = node.kong(&[
         "prepare",
         "-c",
         conf.to_str().unwrap(),
         "-p",
         prefix.to_str().unwrap(),
     ]);
-    assert!(prepared.status.success());
-    first(&node, "PREPARED_NOT_RELOADED");
-    healed(&node, &[]);
+    assert!(output.status.success());
+
+    expect_first_finding(&node, "PREPARED_NOT_RELOADED");
+    assert_fix_heals(&node, &[]);
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
 }
 
 #[test]
 fn an_environment_variable_that_overrides_kong_conf_is_named() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"])
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"])
         .with_environment(&[("KONG_PLUGINS", "bundled")]);
     node.start();
-    let finding = first(&node, "ENV_OVERRIDES_CONF");
-    assert!(
-        finding["message"]
-            .as_str()
-            .unwrap()
-            .contains("KONG_PLUGINS"),
-        "{finding:#}"
-    );
+    let finding = expect_first_finding(&node, "ENV_OVERRIDES_CONF");
+    assert_contains(finding["message"].as_str().unwrap(), "KONG_PLUGINS");
     assert_eq!(finding["can_fix"], false);
     let footprint = node.footprint();
-    assert_eq!(doctor(&node, &["--fix"]).0, 1);
+    assert_eq!(doctor_exit_code(&node, &["--fix"]), exit_code::ERROR);
     assert_eq!(node.footprint(), footprint);
 }
 
 #[test]
 fn a_kong_conf_that_kong_does_not_use_is_detected() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
+    // Another file with the same prefix. It differs in several settings and is older than Kong's
+    // start, so it cannot be a recent edit of the right file.
     let other = node.path("other.conf");
     let text = node
         .read_conf()
@@ -341,12 +349,12 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
         .replace("anonymous_reports = off", "anonymous_reports = on")
         .replace("admin_gui_listen = off\n", "");
     fs::write(&other, text + "log_level = debug\n").unwrap();
-    let old = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
+    let an_hour_ago = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
     fs::File::options()
         .append(true)
         .open(&other)
         .unwrap()
-        .set_modified(old)
+        .set_modified(an_hour_ago)
         .unwrap();
     let mut command = Command::new(kctl_binary());
     command.env("KCTL_TEST_ETC", node.path("etc"));
@@ -361,7 +369,11 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
         "json",
     ]);
     let report: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
-    assert_eq!(codes(&report).first(), Some(&"WRONG_CONF"), "{report:#}");
+    assert_eq!(
+        finding_codes(&report).first(),
+        Some(&"WRONG_CONF"),
+        "{report:#}"
+    );
     assert!(
         report["findings"][0]["message"]
             .as_str()
@@ -373,17 +385,19 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
 
 #[test]
 fn dangling_links_and_shadowed_files_are_reported() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
-    fs::rename(tree(&node, "foo"), node.path("elsewhere")).unwrap();
-    symlink(node.path("elsewhere"), tree(&node, "foo")).unwrap();
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
+    fs::rename(plugin_dir(&node, "foo"), node.path("elsewhere")).unwrap();
+    symlink(node.path("elsewhere"), plugin_dir(&node, "foo")).unwrap();
     node.start();
-    assert_eq!(doctor(&node, &[]).0, 0);
+    assert_eq!(doctor_exit_code(&node, &[]), 0);
     fs::rename(node.path("elsewhere"), node.path("moved")).unwrap();
-    let finding = first(&node, "LINK_DANGLING");
+    let finding = expect_first_finding(&node, "LINK_DANGLING");
     assert_eq!(finding["subject"], "foo");
     fs::rename(node.path("moved"), node.path("elsewhere")).unwrap();
+
+    // A second copy, earlier in the Lua path, shadows the first.
     let path = format!("{}/?.lua;", node.path("second").display());
-    replace(
+    edit_conf(
         &node,
         "lua_package_path = ",
         &format!("lua_package_path = {path}"),
@@ -392,46 +406,43 @@ fn dangling_links_and_shadowed_files_are_reported() {
     fs::create_dir_all(&second).unwrap();
     fs::write(second.join("handler.lua"), handler("9.0.0", "")).unwrap();
     fs::write(second.join("schema.lua"), SCHEMA.replace("NAME", "foo")).unwrap();
-    load(&node);
+    prepare_and_reload(&node);
     until("the new copy", || {
         (node.loaded("foo").as_deref() == Some("9.0.0")).then_some(())
     });
-    let finding = first(&node, "FILES_SHADOWED");
-    assert!(
-        finding["message"].as_str().unwrap().contains("second"),
-        "{finding:#}"
-    );
+    let finding = expect_first_finding(&node, "FILES_SHADOWED");
+    assert_contains(finding["message"].as_str().unwrap(), "second");
 }
 
 #[test]
 fn a_stopped_kong_and_a_stale_pid_file_are_told_apart() {
-    let node = with_plugins("plugins = bundled", &[]);
+    let node = node_with_plugins("plugins = bundled", &[]);
     node.start();
     node.signal("STOP");
     until("the master to stop", || {
-        codes(&doctor(&node, &[]).1)
+        finding_codes(&doctor(&node, &[]).1)
             .contains(&"KONG_STOPPED")
             .then_some(())
     });
-    first(&node, "KONG_STOPPED");
-    let (exit, report) = doctor(&node, &["--fix", "--yes"]);
-    assert_eq!(exit, 0, "{report:#}");
-    let pid = node.pid().unwrap();
+    expect_first_finding(&node, "KONG_STOPPED");
+    let (exit_status, report) = doctor(&node, &["--fix", "--yes"]);
+    assert_eq!(exit_status, 0, "{report:#}");
+    assert!(node.pid().is_some());
     node.stop();
-    first(&node, "KONG_DOWN");
+    expect_first_finding(&node, "KONG_DOWN");
+
     // The process id in the pid file now belongs to another process.
     fs::write(
         node.prefix().join("pids/nginx.pid"),
         format!("{}\n", std::process::id()),
     )
     .unwrap();
-    let finding = first(&node, "STALE_PID_FILE");
-    assert!(
-        finding["message"].as_str().unwrap().contains("doctor"),
-        "{finding:#} {pid}"
-    );
+    let finding = expect_first_finding(&node, "STALE_PID_FILE");
+
+    // The message quotes that process's command line, which has the name of this test.
+    assert_contains(finding["message"].as_str().unwrap(), "doctor");
     let (_, report) = doctor(&node, &["--fix"]);
-    assert_eq!(codes(&report), ["KONG_DOWN"], "{report:#}");
+    assert_eq!(finding_codes(&report), ["KONG_DOWN"], "{report:#}");
     assert!(node.pid().is_none());
 }
 
@@ -440,14 +451,17 @@ fn an_unreachable_database_is_reported() {
     let Some((node, database)) = Node::on_database() else {
         return;
     };
-    assert_eq!(doctor(&node, &[]).0, 0);
-    database.down();
-    first(&node, "DATABASE_UNREACHABLE");
-    let footprint = node.read_conf();
-    assert_eq!(doctor(&node, &["--fix"]).0, 1);
-    assert_eq!(node.read_conf(), footprint);
-    database.up();
-    until("the database", || (doctor(&node, &[]).0 == 0).then_some(()));
+    assert_eq!(doctor_exit_code(&node, &[]), 0);
+    database.disconnect();
+    expect_first_finding(&node, "DATABASE_UNREACHABLE");
+    let conf = node.read_conf();
+    assert_eq!(doctor_exit_code(&node, &["--fix"]), exit_code::ERROR);
+    assert_eq!(node.read_conf(), conf);
+
+    database.reconnect();
+    until("the database", || {
+        (doctor_exit_code(&node, &[]) == 0).then_some(())
+    });
 }
 
 #[test]
@@ -461,15 +475,16 @@ fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
         node.path("lua").display()
     );
     node.write_conf(&text);
-    place(&node, "foo", "");
-    load(&node);
+    write_plugin(&node, "foo", "");
+    prepare_and_reload(&node);
     until("foo", || node.loaded("foo"));
+
     // Workers from before the reload can still answer for a moment.
     until("the Admin API to accept the plugin", || {
         (node.send("POST", "/plugins", json!({ "name": "foo" })).0 == 201).then_some(())
     });
-    replace(&node, "plugins = bundled,foo", "plugins = bundled");
-    let finding = first(&node, "IN_USE_NOT_ENABLED");
+    edit_conf(&node, "plugins = bundled,foo", "plugins = bundled");
+    let finding = expect_first_finding(&node, "IN_USE_NOT_ENABLED");
     assert!(
         finding["details"][0]
             .as_str()
@@ -480,20 +495,20 @@ fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         // A stopped Kong does not answer, but its database does.
         node.stop();
-        first(&node, "IN_USE_NOT_ENABLED");
+        expect_first_finding(&node, "IN_USE_NOT_ENABLED");
         let (_, report) = doctor(&node, &["--fix"]);
-        assert_eq!(codes(&report), ["KONG_DOWN"], "{report:#}");
+        assert_eq!(finding_codes(&report), ["KONG_DOWN"], "{report:#}");
         node.start();
     } else {
-        healed(&node, &[]);
+        assert_fix_heals(&node, &[]);
     }
     assert_eq!(node.loaded("foo").as_deref(), Some("1.0.0"));
 }
 
 #[test]
 fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
-    let node = with_plugins("plugins = bundled,foo,ghost", &["foo"]);
-    let with = |kong: &str| {
+    let node = node_with_plugins("plugins = bundled,foo,ghost", &["foo"]);
+    let doctor_with_kong = |kong: &str| {
         let mut command = Command::new(kctl_binary());
         command.args([
             "doctor",
@@ -505,20 +520,19 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
             "-o",
             "json",
         ]);
-        let ran: KctlOutput = command.output().unwrap().into();
+        let output: KctlOutput = command.output().unwrap().into();
         (
-            ran.code,
-            serde_json::from_str::<Value>(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}")),
+            output.code,
+            serde_json::from_str::<Value>(&output.out)
+                .unwrap_or_else(|e| panic!("{e}: {output:?}")),
         )
     };
-    let (exit, report) = with("/nowhere/kong");
-    assert_eq!(
-        (exit, codes(&report)[0]),
-        (1, "KONG_NOT_FOUND"),
-        "{report:#}"
-    );
+    let (exit_status, report) = doctor_with_kong("/nowhere/kong");
+    assert_eq!(exit_status, exit_code::ERROR, "{report:#}");
+    assert_eq!(finding_codes(&report)[0], "KONG_NOT_FOUND", "{report:#}");
+
     // The files are enough to find this.
-    assert!(codes(&report).contains(&"NO_HANDLER"), "{report:#}");
+    assert!(finding_codes(&report).contains(&"NO_HANDLER"), "{report:#}");
     for (code, text) in [
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_UNPARSABLE", Some(format!("{}[\n", node.read_conf()))),
@@ -544,41 +558,42 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
             Some(text) => node.write_conf(text),
             None => fs::remove_file(node.conf()).unwrap(),
         }
-        let (exit, report) = with(node.bin.to_str().unwrap());
-        assert_eq!((exit, codes(&report)[0]), (1, code), "{report:#}");
+        let (exit_status, report) = doctor_with_kong(node.bin.to_str().unwrap());
+        assert_eq!(exit_status, exit_code::ERROR, "{report:#}");
+        assert_eq!(finding_codes(&report)[0], code, "{report:#}");
         node.write_conf(&before);
     }
+
     let usage = Command::new(kctl_binary())
         .args(["doctor", "--conf", "/x"])
         .output()
         .unwrap();
-    assert_eq!(usage.status.code(), Some(64));
+    assert_eq!(usage.status.code(), Some(exit_code::USAGE));
 }
 
 #[test]
 fn a_deleted_setting_that_is_still_prepared_is_repaired() {
-    let node = with_plugins("plugins = bundled", &[]);
+    let node = node_with_plugins("plugins = bundled", &[]);
     node.start();
-    let sound = node.read_conf();
-    node.write_conf(&format!("{sound}nginx_proxy_no_such_directive = 1\n"));
+    let original_conf = node.read_conf();
+
+    // The reload fails, but leaves the directive in Kong's prepared files.
+    node.write_conf(&format!(
+        "{original_conf}nginx_proxy_no_such_directive = 1\n"
+    ));
     let conf = node.conf();
     let prefix = node.prefix();
-    let reloaded = node.kong(&[
+    let output = node.kong(&[
         "reload",
         "-c",
         conf.to_str().unwrap(),
         "-p",
         prefix.to_str().unwrap(),
     ]);
-    assert!(!reloaded.status.success());
-    node.write_conf(&sound);
-    let finding = first(&node, "NGINX_DIRECTIVE_INVALID");
-    assert!(
-        finding["kong_says"]
-            .as_str()
-            .unwrap()
-            .contains("no_such_directive"),
-        "{finding:#}"
-    );
-    healed(&node, &[]);
+    assert!(!output.status.success());
+
+    node.write_conf(&original_conf);
+    let finding = expect_first_finding(&node, "NGINX_DIRECTIVE_INVALID");
+    assert_contains(finding["kong_says"].as_str().unwrap(), "no_such_directive");
+    assert_fix_heals(&node, &[]);
 }

@@ -1,4 +1,4 @@
-//! A node leaves with its plugins, and a decommission is cancelled.
+//! `kctl node decommission` of a node whose plugins are in use: `--keep-plugins` and `--cancel`.
 
 use std::fs;
 
@@ -11,10 +11,14 @@ use kctl_tests::shapes::stop_kong;
 use kctl_tests::shapes::{reshape, text, until_served, use_on_route_to};
 use kctl_tests::{plugins, until};
 
-use super::{says, shown};
+use super::{has_condition, node_status};
+use crate::fixtures::output::assert_contains;
 
-/// With a dead upstream, the 404s from before the route existed would make the later 502s look like harm.
-fn with_plugin_in_use() -> (Cluster, WebServer) {
+/// Starts two nodes that run the plugin `used` on a route, and the route's upstream.
+///
+/// The upstream must answer. Otherwise kctl would compare its 502s with the 404s from before the
+/// route existed, and take them for harm.
+fn start_with_plugin_in_use() -> (Cluster, WebServer) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     cluster
         .install(&plugins::good(cluster.temp(), "used", "1.0.0"))
@@ -31,7 +35,7 @@ fn with_plugin_in_use() -> (Cluster, WebServer) {
 
 #[test]
 fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
-    let (cluster, _upstream) = with_plugin_in_use();
+    let (cluster, _upstream) = start_with_plugin_in_use();
     let node = cluster.node("kong-2");
     let _traffic = Clients::of(&cluster.nodes());
     let before = cluster.footprint(&node);
@@ -48,10 +52,11 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
         ])
         .ok();
     assert_eq!(cluster.footprint(&node), before, "no edit and no reload");
-    let upgraded = cluster
+
+    let stdout = cluster
         .install(&plugins::good(cluster.temp(), "used", "2.0.0"))
         .ok();
-    assert!(upgraded.contains("on 1/1 node "), "{upgraded}");
+    assert!(stdout.contains("on 1/1 node "), "{stdout}");
 
     // A boot gate that the owner has left in place does not wait for the cluster.
     stop(&node["agent_pid"]);
@@ -67,9 +72,10 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
         "--config",
         config.to_str().unwrap(),
     ]);
-    assert!(gate.ok().contains("nothing was changed"));
+    assert_contains(&gate.ok(), "nothing was changed");
     assert_eq!(fs::read_to_string(text(&node, "conf")).unwrap(), conf);
 
+    // Kong restarts with the plugin even after the agent's state is deleted.
     fs::remove_dir_all(text(&node, "agent_dir")).unwrap();
     reshape(&node, &[]);
     until_served(&[node], Some("1.0.0"));
@@ -77,37 +83,41 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
 
 #[test]
 fn a_decommission_that_waits_is_cancelled_or_keeps_the_plugins_instead() {
-    let (cluster, _upstream) = with_plugin_in_use();
+    let (cluster, _upstream) = start_with_plugin_in_use();
     let node = cluster.node("kong-2");
-    let decommission = |more: &[&str]| {
-        cluster.kctl(&[&["node", "decommission", "kong-2", "--yes"], more].concat())
+    let decommission = |extra_args: &[&str]| {
+        cluster.kctl(&[&["node", "decommission", "kong-2", "--yes"], extra_args].concat())
     };
-    let waits = || {
+
+    // The decommission waits because the plugin is in use, and names both ways out.
+    let start_blocked_decommission = || {
         decommission(&["--detach"]).ok();
         until("the way out", || {
-            shown(&cluster, "kong-2")
+            node_status(&cluster, "kong-2")
                 .to_string()
                 .contains("--keep-plugins, or --cancel")
                 .then_some(())
         });
     };
 
-    waits();
+    // A leaving node misses an install, and catches up after the cancellation.
+    start_blocked_decommission();
     cluster
         .install(&plugins::good(cluster.temp(), "missed", "1.0.0"))
         .ok();
     assert_eq!(cluster.loaded(&node, "missed"), None);
+
     decommission(&["--cancel"]).ok();
     until("the node to catch up", || cluster.loaded(&node, "missed"));
-    assert!(!says(&shown(&cluster, "kong-2"), "LEAVING"));
-    assert!(
-        cluster
+    assert!(!has_condition(&node_status(&cluster, "kong-2"), "LEAVING"));
+    assert_contains(
+        &cluster
             .install(&plugins::good(cluster.temp(), "used", "2.0.0"))
-            .ok()
-            .contains("on 2/2 nodes")
+            .ok(),
+        "on 2/2 nodes",
     );
 
-    waits();
+    start_blocked_decommission();
     decommission(&["--keep-plugins", "--timeout", "60s"]).ok();
     until_served(&[node], Some("2.0.0"));
 }

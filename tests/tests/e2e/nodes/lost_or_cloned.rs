@@ -1,4 +1,4 @@
-//! Nodes that are lost or cloned.
+//! Nodes whose agent has gone silent, or runs twice because its machine was cloned.
 
 use std::process::Command;
 
@@ -9,15 +9,17 @@ use kctl_tests::process::{hold, signal};
 use kctl_tests::shapes::{kong, text};
 use kctl_tests::{plugins, until};
 
-use super::{begin, id, says, shown};
+use super::{has_condition, id, node_status, start_install};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::wait_for_status;
 
 #[test]
 fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     let cluster = Cluster::start(1, 2);
-    let lost = cluster.nodes()[1].clone();
-    hold(&lost["agent_pid"]);
+    let lost_node = cluster.nodes()[1].clone();
+    hold(&lost_node["agent_pid"]);
     until("the node to be lost", || {
-        (shown(&cluster, &id(&lost))["state"] == "Lost").then_some(())
+        (node_status(&cluster, &id(&lost_node))["state"] == "Lost").then_some(())
     });
     let path = plugins::good(cluster.temp(), "golden", "1.0.0");
     let install = |flag| {
@@ -30,34 +32,42 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
         ])
     };
 
+    // The plan warns of the node. The install fails at its deadline, and rolls back without it.
     let plan = install("--dry-run");
     assert!(
-        plan.err
-            .contains(&format!("kctl operation excuse ID --node {}", id(&lost))),
+        plan.err.contains(&format!(
+            "kctl operation excuse ID --node {}",
+            id(&lost_node)
+        )),
         "{plan:?}"
     );
-    let ran = install("--node-deadline=10s");
-    assert!(ran.code == 3, "{ran:?}");
-    assert!(ran.err.contains("NODE_LOST"), "{ran:?}");
-    assert!(ran.err.contains("staged files may remain"), "{ran:?}");
-    let waits: Vec<_> = ran
+
+    let output = install("--node-deadline=10s");
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(output.err.contains("NODE_LOST"), "{output:?}");
+    assert!(output.err.contains("staged files may remain"), "{output:?}");
+    let wait_messages: Vec<_> = output
         .err
         .lines()
         .filter(|line| line.contains("AGENT_UNREACHABLE"))
         .collect();
-    assert!(waits.len() <= 2, "at most one for each step: {ran:?}");
+    assert!(
+        wait_messages.len() <= 2,
+        "at most one for each step: {output:?}"
+    );
 
-    signal(&lost["agent_pid"], "CONT");
+    signal(&lost_node["agent_pid"], "CONT");
     until("the node to catch up", || {
-        (!says(&shown(&cluster, &id(&lost)), "LEFT_OVER")).then_some(())
+        (!has_condition(&node_status(&cluster, &id(&lost_node)), "LEFT_OVER")).then_some(())
     });
-    assert!(cluster.files(&lost, "golden").is_empty());
+    assert!(cluster.files(&lost_node, "golden").is_empty());
 }
 
 #[test]
 fn no_barrier_passes_while_a_clone_runs() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let original = cluster.nodes()[1].clone();
+    // The clone gets the original's id and a copy of its agent's state.
     let (home, config) = new_node(&cluster, "twin");
     let settings = std::fs::read_to_string(&config).unwrap();
     std::fs::write(
@@ -81,18 +91,13 @@ fn no_barrier_passes_while_a_clone_runs() {
         .contains("Kong started")
     );
 
-    let twin = Daemon::agent(&config);
-    until("the clone to show", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("NODE_ID_IN_USE")
-            .then_some(())
-    });
-    let operation = begin(&cluster, &plugins::good(cluster.temp(), "golden", "1.0.0"));
+    let clone_agent = Daemon::agent(&config);
+    wait_for_status(&cluster, "NODE_ID_IN_USE");
+    let operation = start_install(&cluster, &plugins::good(cluster.temp(), "golden", "1.0.0"));
     cluster.waits_for(&operation, "NODE_ID_IN_USE");
 
-    drop(twin);
+    // Once the clone is gone, the original needs an approval.
+    drop(clone_agent);
     until("the original to ask", || {
         cluster
             .operation(&operation)
@@ -100,7 +105,7 @@ fn no_barrier_passes_while_a_clone_runs() {
             .contains("kctl node approve")
             .then_some(())
     });
-    assert_eq!(cluster.kctl(&["node", "approve", &id(&original)]).code, 0);
+    cluster.kctl(&["node", "approve", &id(&original)]).ok();
     assert_eq!(cluster.wait_ended(&operation)["phase"], "Succeeded");
     assert_eq!(
         cluster.loaded(&original, "golden").as_deref(),
@@ -109,14 +114,11 @@ fn no_barrier_passes_while_a_clone_runs() {
 }
 
 #[test]
-fn a_plugin_that_the_boot_gate_placed_is_not_installed_by_hand() {
+fn a_plugin_that_the_boot_gate_placed_does_not_count_as_installed_by_hand() {
     let cluster = Cluster::start(1, 1);
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     let (_, config) = new_node(&cluster, "late");
     let gate = Command::new(kctl_binary())
         .args(["node-agent", "sync", "--once", "--config"])
@@ -127,12 +129,13 @@ fn a_plugin_that_the_boot_gate_placed_is_not_installed_by_hand() {
     // Its Kong never starts, so the agent proves nothing before it goes silent.
     let agent = Daemon::agent(&config);
     until("the agent to come to rest", || {
-        let node = shown(&cluster, "late");
+        let node = node_status(&cluster, "late");
         assert!(node["found"][0].is_null(), "{node:#}");
         (node["plugins"][0]["code"] == "AWAITS_START").then_some(())
     });
     drop(agent);
 
+    // The plugin is not taken for a foreign one, so an upgrade can begin.
     assert!(!cluster.kctl(&["status"]).out.contains("BY HAND"));
-    begin(&cluster, &plugins::good(cluster.temp(), "golden", "1.1.0"));
+    start_install(&cluster, &plugins::good(cluster.temp(), "golden", "1.1.0"));
 }

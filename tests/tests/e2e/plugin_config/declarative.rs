@@ -1,4 +1,5 @@
-//! kctl in the declarative files of nodes without a database.
+//! Plugin configurations on nodes without a database. There kctl edits each node's declarative
+//! file, and must keep everything else that the file or the running Kong has.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,9 +10,10 @@ use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::other_tools::{id_of, listed, ok};
+use super::other_tools::{config_id, kctl_ok, only_config};
+use crate::fixtures::exit_code;
 
-const SHOP: &str = "_format_version: '3.0'
+const SHOP_YAML: &str = "_format_version: '3.0'
 services:
 - name: shop
   url: http://127.0.0.1:9/v1
@@ -29,20 +31,21 @@ consumers:
   - {name: rate-limiting, config: {hour: 7}}
 ";
 
-fn file(node: &Value) -> PathBuf {
+fn declarative_file(node: &Value) -> PathBuf {
     Path::new(text(node, "conf")).with_file_name("release.yml")
 }
 
-fn content(node: &Value) -> String {
-    fs::read_to_string(file(node)).unwrap()
+fn read_file(node: &Value) -> String {
+    fs::read_to_string(declarative_file(node)).unwrap()
 }
 
-/// One node for each text. Kong reaches its file through a link.
-fn cluster(texts: &[&str]) -> Cluster {
+/// Starts one node for each text of a declarative file, and allows kctl to edit these files.
+/// Kong reaches its file through a symbolic link.
+fn start_cluster(texts: &[&str]) -> Cluster {
     let cluster = Cluster::start_with(1, texts.len(), &["--no-restart"]);
-    for (node, declared) in cluster.nodes().iter().zip(texts) {
-        let link = file(node).with_file_name("current.yml");
-        fs::write(file(node), declared).unwrap();
+    for (node, yaml) in cluster.nodes().iter().zip(texts) {
+        let link = declarative_file(node).with_file_name("current.yml");
+        fs::write(declarative_file(node), yaml).unwrap();
         std::os::unix::fs::symlink("release.yml", &link).unwrap();
         reshape(
             node,
@@ -52,20 +55,19 @@ fn cluster(texts: &[&str]) -> Cluster {
             ],
         );
     }
+
     // An install ends only when every agent has seen its restarted Kong.
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .ok();
     until("the files to be kctl's", || {
         (cluster.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
     });
     cluster
 }
 
-fn post(node: &Value, config: &str) {
+/// Loads a configuration into the running Kong, without changing its file.
+fn post_config(node: &Value, config: &str) {
     let url = format!("{}/config", text(node, "admin"));
     let (code, answer) = request(Method::POST, &url, Some(json!({ "config": config }))).unwrap();
     assert_eq!(code, 201, "{answer}");
@@ -73,143 +75,167 @@ fn post(node: &Value, config: &str) {
 
 #[test]
 fn nested_plugins_are_adopted_in_linked_files() {
-    let cluster = cluster(&[SHOP, &format!("\u{feff}{SHOP}...\n")]);
+    // The second file has a byte order mark and an end-of-document marker.
+    let cluster = start_cluster(&[SHOP_YAML, &format!("\u{feff}{SHOP_YAML}...\n")]);
     let nodes = cluster.nodes();
-    let draft = file(&nodes[0]).with_extension("new");
+
+    // kctl must not take this file of the user's for a temporary one.
+    let draft = declarative_file(&nodes[0]).with_extension("new");
     fs::write(&draft, "the owner's").unwrap();
 
     for plugin in ["cors", "key-auth", "rate-limiting"] {
-        let before = listed(&cluster, plugin);
-        ok(
+        let before = only_config(&cluster, plugin);
+        kctl_ok(
             &cluster,
-            &format!("config adopt {} -y --timeout 30s", id_of(&cluster, plugin)),
+            &format!(
+                "config adopt {} -y --timeout 30s",
+                config_id(&cluster, plugin)
+            ),
         );
-        let after = listed(&cluster, plugin);
-        assert!(after["state"] == "in sync", "{after}");
-        assert!(
-            after["config"]["config"] == before["config"]["config"],
+        let after = only_config(&cluster, plugin);
+        assert_eq!(after["state"], "in sync", "{after}");
+        assert_eq!(
+            after["config"]["config"], before["config"]["config"],
             "{after}"
         );
     }
-    ok(
+
+    kctl_ok(
         &cluster,
         "config set rate-limiting hour=8 --consumer acme -y --timeout 30s",
     );
-    ok(&cluster, "config undo --to 1 --timeout 30s");
+    kctl_ok(&cluster, "config undo --to 1 --timeout 30s");
     for node in &nodes {
         assert_eq!(
-            content(node).matches("kctl").count(),
+            read_file(node).matches("kctl").count(),
             3,
             "{}",
-            content(node)
+            read_file(node)
         );
         assert_eq!(
             cluster.entities(node, "rate-limiting").unwrap()[0]["config"]["hour"],
             7
         );
-        assert!(file(node).with_file_name("current.yml").is_symlink());
+        assert!(
+            declarative_file(node)
+                .with_file_name("current.yml")
+                .is_symlink()
+        );
     }
     assert!(draft.exists());
 
     // The file's owner restores an entry that kctl deleted. Kong gives it the same id, but kctl no longer manages it.
-    ok(
+    kctl_ok(
         &cluster,
         &format!(
             "config delete {} -y --timeout 30s",
-            id_of(&cluster, "key-auth")
+            config_id(&cluster, "key-auth")
         ),
     );
+
     for node in &nodes {
-        fs::write(file(node), SHOP).unwrap();
-        post(node, SHOP);
+        fs::write(declarative_file(node), SHOP_YAML).unwrap();
+        post_config(node, SHOP_YAML);
     }
-    ok(&cluster, "config set golden -y --timeout 30s");
-    assert_eq!(listed(&cluster, "key-auth")["managed"], false);
+    kctl_ok(&cluster, "config set golden -y --timeout 30s");
+    assert_eq!(only_config(&cluster, "key-auth")["managed"], false);
 }
 
 #[test]
-fn what_was_posted_to_any_node_is_not_lost() {
-    let cluster = cluster(&[SHOP, SHOP]);
+fn a_change_is_refused_while_a_running_kong_differs_from_its_file() {
+    let cluster = start_cluster(&[SHOP_YAML, SHOP_YAML]);
     let nodes = cluster.nodes();
 
-    for (posted, named) in [
-        (SHOP.replace("first-key", "other-key"), "differs in key"),
+    // Loading the file would lose what was posted. kctl names the difference, but no secret.
+    for (posted_config, expected_text) in [
         (
-            SHOP.replace("  url:", "  retries: 1\n  url:"),
+            SHOP_YAML.replace("first-key", "other-key"),
+            "differs in key",
+        ),
+        (
+            SHOP_YAML.replace("  url:", "  retries: 1\n  url:"),
             "service shop differs in retries",
         ),
         (
-            SHOP.replace("max_age: 3", "max_age: 4"),
+            SHOP_YAML.replace("max_age: 3", "max_age: 4"),
             "differs in config.max_age",
         ),
         (
-            SHOP.replace("  - paths: [/unnamed]\n", ""),
+            SHOP_YAML.replace("  - paths: [/unnamed]\n", ""),
             "is only in the file",
         ),
         (
-            format!("{SHOP}routes: [{{name: extra, paths: [/x]}}]\n"),
+            format!("{SHOP_YAML}routes: [{{name: extra, paths: [/x]}}]\n"),
             "route extra is only in Kong",
         ),
     ] {
-        post(&nodes[1], &posted);
-        let ran = cluster.kctl(&["config", "set", "golden", "-y", "--timeout", "10s"]);
-        assert!(ran.code == 6, "{ran:?}");
-        assert!(ran.err.contains(named), "{ran:?}");
-        assert!(!ran.err.contains("-key"), "{ran:?}");
+        post_config(&nodes[1], &posted_config);
+        let output = cluster.kctl(&["config", "set", "golden", "-y", "--timeout", "10s"]);
+        assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+        assert!(output.err.contains(expected_text), "{output:?}");
+        assert!(!output.err.contains("-key"), "{output:?}");
     }
+
+    // An upgrade reloads Kong, so it is refused too.
     let upgrade = plugins::good(cluster.temp(), "golden", "2.0.0");
-    let ran = cluster.install(&upgrade);
-    assert!(ran.code != 0, "{ran:?}");
-    assert!(format!("{ran:?}").contains("route extra"), "{ran:?}");
+    let output = cluster.install(&upgrade);
+    assert_ne!(output.code, 0, "{output:?}");
+    assert!(format!("{output:?}").contains("route extra"), "{output:?}");
     assert_eq!(
         get(&format!("{}/routes/extra", text(&nodes[1], "admin")))
             .unwrap()
             .0,
         200
     );
-    assert!(nodes.iter().all(|node| content(node) == SHOP));
+
+    for node in &nodes {
+        assert_eq!(read_file(node), SHOP_YAML);
+    }
 
     // Another text with the same meaning is no obstacle.
-    post(
+    post_config(
         &nodes[1],
-        &SHOP.replace(
+        &SHOP_YAML.replace(
             "url: http://127.0.0.1:9/v1",
             "host: 127.0.0.1\n  port: 9\n  path: /v1",
         ),
     );
-    ok(&cluster, "config set golden -y --timeout 30s");
-    assert_eq!(cluster.install(&upgrade).code, 0);
+    kctl_ok(&cluster, "config set golden -y --timeout 30s");
+    cluster.install(&upgrade).ok();
 }
 
 #[test]
 fn a_configuration_that_only_one_file_has_is_not_overwritten() {
-    let cluster = cluster(&[SHOP, &format!("{SHOP}plugins: [{{name: key-auth}}]\n")]);
-    let ran = cluster.kctl(&["config", "set", "key-auth", "--enabled", "false", "-y"]);
-    assert!(ran.code == 1, "{ran:?}");
-    assert!(ran.out.contains("kong-2"), "{ran:?}");
-    assert!(ran.out.contains("CONFIG_NOT_OURS"), "{ran:?}");
-    assert_eq!(content(&cluster.nodes()[0]), SHOP);
+    let cluster = start_cluster(&[
+        SHOP_YAML,
+        &format!("{SHOP_YAML}plugins: [{{name: key-auth}}]\n"),
+    ]);
+    let output = cluster.kctl(&["config", "set", "key-auth", "--enabled", "false", "-y"]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.out.contains("kong-2"), "{output:?}");
+    assert!(output.out.contains("CONFIG_NOT_OURS"), "{output:?}");
+    assert_eq!(read_file(&cluster.nodes()[0]), SHOP_YAML);
 }
 
 #[test]
 fn a_removal_and_its_undo_leave_the_rest_of_the_file() {
-    let owners =
-        format!("{SHOP}plugins:\n- {{name: correlation-id, tags: [kctl]}} # copied\n...\n");
-    let cluster = cluster(&[&owners]);
+    let original_text =
+        format!("{SHOP_YAML}plugins:\n- {{name: correlation-id, tags: [kctl]}} # copied\n...\n");
+    let cluster = start_cluster(&[&original_text]);
     let node = cluster.node("kong-1");
-    ok(&cluster, "config set golden --route cart -y --timeout 30s");
-    let configured = content(&node);
+    kctl_ok(&cluster, "config set golden --route cart -y --timeout 30s");
+    let configured_text = read_file(&node);
 
-    ok(
+    kctl_ok(
         &cluster,
         "plugin remove golden --all-nodes --yes --timeout 60s",
     );
-    assert_eq!(content(&node), owners);
-    ok(
+    assert_eq!(read_file(&node), original_text);
+    kctl_ok(
         &cluster,
         "plugin undo golden --all-nodes --yes --timeout 60s",
     );
     until("the configuration to return", || {
-        (content(&node) == configured).then_some(())
+        (read_file(&node) == configured_text).then_some(())
     });
 }

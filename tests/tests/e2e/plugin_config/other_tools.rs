@@ -1,4 +1,7 @@
-//! kctl beside other tools and teams that use the same database.
+//! Plugin configurations in a database that other tools, such as decK, and other teams also change.
+//!
+//! kctl manages a configuration by its id, from the moment it creates it until it deletes it. The
+//! tag that kctl adds does not decide that.
 
 use std::fs;
 
@@ -6,109 +9,134 @@ use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{admin, run};
+use super::{admin_url, run_on_file};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
-pub fn send(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value {
-    let (code, answer) = request(method, &format!("{}{path}", admin(cluster)), Some(body)).unwrap();
+/// Changes Kong through its Admin API, as another tool would.
+pub fn send_to_admin_api(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value {
+    let (code, answer) =
+        request(method, &format!("{}{path}", admin_url(cluster)), Some(body)).unwrap();
     assert!(code < 300, "{path}: {code} {answer}");
     answer
 }
 
-pub fn ok(cluster: &Cluster, command: &str) -> KctlOutput {
-    let ran = cluster.kctl(&command.split(' ').collect::<Vec<_>>());
-    assert_eq!(ran.code, 0, "{command}: {ran:?}");
-    ran
+pub fn kctl_ok(cluster: &Cluster, command: &str) -> KctlOutput {
+    let output = cluster.kctl(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.code, 0, "{command}: {output:?}");
+    output
 }
 
 /// The only configuration of a plugin, as kctl lists it.
-pub fn listed(cluster: &Cluster, plugin: &str) -> Value {
-    let found = cluster.json(&["config", "list", plugin]);
-    assert_eq!(found.as_array().unwrap().len(), 1, "{found:#}");
-    found[0].clone()
+pub fn only_config(cluster: &Cluster, plugin: &str) -> Value {
+    let configs = cluster.json(&["config", "list", plugin]);
+    assert_eq!(configs.as_array().unwrap().len(), 1, "{configs:#}");
+    configs[0].clone()
 }
 
-pub fn id_of(cluster: &Cluster, plugin: &str) -> String {
-    listed(cluster, plugin)["config"]["id"]
+pub fn config_id(cluster: &Cluster, plugin: &str) -> String {
+    only_config(cluster, plugin)["config"]["id"]
         .as_str()
         .unwrap()
         .to_owned()
 }
 
-#[test]
-fn an_id_is_ours_from_its_creation_until_its_deletion() {
+/// Starts a cluster that heals drift, and lets kctl configure key-auth. Also returns the id of
+/// that configuration.
+fn start_with_managed_key_auth() -> (Cluster, String) {
     let cluster = Cluster::start(1, 1);
-    ok(&cluster, "group set --config-drift heal");
-    ok(&cluster, "config set key-auth -y");
-    let id = id_of(&cluster, "key-auth");
-    let write = || {
-        send(
-            &cluster,
-            Method::PUT,
-            &format!("/plugins/{id}"),
-            json!({"name": "key-auth"}),
-        )
-    };
-    let is_untagged =
-        || cluster.entities(&cluster.nodes()[0], "key-auth").unwrap()[0]["tags"].is_null();
+    kctl_ok(&cluster, "group set --config-drift heal");
+    kctl_ok(&cluster, "config set key-auth -y");
+    let id = config_id(&cluster, "key-auth");
+    (cluster, id)
+}
 
-    // As decK writes it.
-    write();
-    ok(&cluster, "config set cors -y");
-    assert!(listed(&cluster, "key-auth")["state"] == "in sync");
-    assert!(is_untagged());
-    assert!(
-        ok(&cluster, "config set key-auth --dry-run")
-            .out
-            .contains("no differences")
-    );
+/// Writes key-auth under this id without kctl's tag, as decK would.
+fn put_untagged_key_auth(cluster: &Cluster, id: &str) {
+    let path = format!("/plugins/{id}");
+    send_to_admin_api(cluster, Method::PUT, &path, json!({"name": "key-auth"}));
+}
 
-    ok(&cluster, &format!("config delete {id} -y"));
-    write();
-    ok(&cluster, "config set cors max_age=1 -y");
-    assert_eq!(listed(&cluster, "key-auth")["managed"], false);
+#[track_caller]
+fn assert_key_auth_is_untagged(cluster: &Cluster) {
+    let entities = cluster.entities(&cluster.nodes()[0], "key-auth").unwrap();
+    assert_eq!(entities[0]["tags"], Value::Null);
+}
 
-    // Others take the id between the plan and its write.
-    send(
-        &cluster,
-        Method::DELETE,
-        &format!("/plugins/{id}"),
-        json!({}),
-    );
-    ok(&cluster, "group hold");
-    ok(
+#[test]
+fn a_config_stays_managed_without_its_tag() {
+    let (cluster, id) = start_with_managed_key_auth();
+    put_untagged_key_auth(&cluster, &id);
+    // Another revision makes the agent compare all managed configurations with Kong.
+    kctl_ok(&cluster, "config set cors -y");
+
+    assert_eq!(only_config(&cluster, "key-auth")["state"], "in sync");
+    assert_key_auth_is_untagged(&cluster);
+    let plan = kctl_ok(&cluster, "config set key-auth --dry-run").out;
+    assert_contains(&plan, "no differences");
+
+    // kctl can still delete it.
+    kctl_ok(&cluster, &format!("config delete {id} -y"));
+}
+
+#[test]
+fn a_config_that_reuses_a_deleted_id_is_not_managed() {
+    let (cluster, id) = start_with_managed_key_auth();
+    kctl_ok(&cluster, &format!("config delete {id} -y"));
+
+    put_untagged_key_auth(&cluster, &id);
+    kctl_ok(&cluster, "config set cors max_age=1 -y");
+
+    assert_eq!(only_config(&cluster, "key-auth")["managed"], false);
+}
+
+#[test]
+fn a_config_that_takes_a_planned_id_is_not_overwritten() {
+    // kctl will choose the same id when it creates this configuration again.
+    let (cluster, id) = start_with_managed_key_auth();
+    kctl_ok(&cluster, &format!("config delete {id} -y"));
+    // Let another revision follow the deletion.
+    kctl_ok(&cluster, "config set cors -y");
+
+    // The hold separates the plan from its write, and another tool takes the id in between.
+    kctl_ok(&cluster, "group hold");
+    kctl_ok(
         &cluster,
         "config set key-auth hide_credentials=true -y --detach",
     );
-    write();
-    ok(&cluster, "group unhold");
+    put_untagged_key_auth(&cluster, &id);
+    kctl_ok(&cluster, "group unhold");
+
     kctl_tests::until("the refusal", || {
-        ok(&cluster, "config history")
+        kctl_ok(&cluster, "config history")
             .out
             .contains("without 1")
             .then_some(())
     });
-    assert!(listed(&cluster, "key-auth")["managed"] == false);
-    assert!(is_untagged());
+    assert_eq!(only_config(&cluster, "key-auth")["managed"], false);
+    assert_key_auth_is_untagged(&cluster);
 }
 
 #[test]
 fn a_configuration_stays_with_its_renamed_route() {
     let cluster = Cluster::start(1, 1);
-    send(
+    send_to_admin_api(
         &cluster,
         Method::PUT,
         "/routes/pay",
         json!({"paths": ["/a"]}),
     );
-    ok(&cluster, "group set --config-drift heal");
-    ok(&cluster, "config set key-auth --route pay -y");
-    send(
+    kctl_ok(&cluster, "group set --config-drift heal");
+    kctl_ok(&cluster, "config set key-auth --route pay -y");
+
+    // Rename the route, and give its former name to a new one.
+    send_to_admin_api(
         &cluster,
         Method::PATCH,
         "/routes/pay",
         json!({"name": "pay-old"}),
     );
-    send(
+    send_to_admin_api(
         &cluster,
         Method::PUT,
         "/routes/pay",
@@ -116,23 +144,24 @@ fn a_configuration_stays_with_its_renamed_route() {
     );
 
     for command in ["config set cors -y", "config undo"] {
-        ok(&cluster, command);
-        let view = listed(&cluster, "key-auth");
-        assert!(view["state"] == "in sync", "{view}");
-        assert!(view["config"]["route"] == "pay-old", "{view}");
+        kctl_ok(&cluster, command);
+        let config = only_config(&cluster, "key-auth");
+        assert_eq!(config["state"], "in sync", "{config}");
+        assert_eq!(config["config"]["route"], "pay-old", "{config}");
     }
 }
 
 #[test]
 fn a_directory_holds_the_files_of_two_teams() {
     let cluster = Cluster::start(1, 1);
-    let partner = send(
+    // "acme" is the custom id of one consumer, and the username of another.
+    let partner = send_to_admin_api(
         &cluster,
         Method::POST,
         "/consumers",
         json!({"custom_id": "acme"}),
     );
-    send(
+    send_to_admin_api(
         &cluster,
         Method::POST,
         "/consumers",
@@ -142,6 +171,7 @@ fn a_directory_holds_the_files_of_two_teams() {
     fs::create_dir_all(teams.join("red")).unwrap();
     let limit =
         "consumers: [{custom_id: acme, plugins: [{name: rate-limiting, config: {hour: 7}}]}]";
+
     for (name, tag, rest) in [
         ("red/a.yml", "red", "plugins: [{name: cors}]"),
         ("b.yaml", "blue", limit),
@@ -154,23 +184,22 @@ fn a_directory_holds_the_files_of_two_teams() {
         .unwrap();
     }
 
-    let together = run(&cluster, "apply", &teams, &["-y", "--prune"]);
-    assert!(together.code == 1, "{together:?}");
-    assert!(together.out.contains("select_tags"), "{together:?}");
-    ok(&cluster, &format!("apply -y -f {}", teams.display()));
-    ok(
+    // Files with different tags cannot be pruned together. One team's prune spares the other's.
+    let output = run_on_file(&cluster, "apply", &teams, &["-y", "--prune"]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.out.contains("select_tags"), "{output:?}");
+    kctl_ok(&cluster, &format!("apply -y -f {}", teams.display()));
+    kctl_ok(
         &cluster,
         &format!("apply -y --prune -f {}/red", teams.display()),
     );
-    ok(
+    kctl_ok(
         &cluster,
         "config set rate-limiting day=9 --consumer custom_id=acme -y",
     );
-    let kept = &listed(&cluster, "rate-limiting")["config"];
-    assert_eq!(
-        (&kept["consumer"], &kept["config"]),
-        (&partner["id"], &json!({"hour": 7, "day": 9}))
-    );
+    let config = &only_config(&cluster, "rate-limiting")["config"];
+    assert_eq!(config["consumer"], partner["id"]);
+    assert_eq!(config["config"], json!({"hour": 7, "day": 9}));
 }
 
 #[test]
@@ -180,7 +209,7 @@ fn plans_mask_values_from_the_environment() {
         ["a.yml", "plan"].map(|name| cluster.temp().join(name).display().to_string());
     let text = "_format_version: '3.0'\nplugins:\n- name: cors\n  config:\n    headers: ['x-${{ env \"DECK_X\" }}']\n";
     fs::write(&file, text).unwrap();
-    let shown = |value: &str, args: &[&str]| {
+    let stdout_with_env = |value: &str, args: &[&str]| {
         String::from_utf8(
             cluster
                 .command(args)
@@ -193,12 +222,14 @@ fn plans_mask_values_from_the_environment() {
     };
 
     for out in [
-        shown("hush-1", &["apply", "-f", &file, "-y", "-o", "json"]),
-        shown("hush-2", &["diff", "-f", &file, "--plan-out", &plan]),
-        shown("", &["apply", "--plan", &plan, "--dry-run", "-o", "yaml"]),
+        stdout_with_env("hush-1", &["apply", "-f", &file, "-y", "-o", "json"]),
+        stdout_with_env("hush-2", &["diff", "-f", &file, "--plan-out", &plan]),
+        stdout_with_env("", &["apply", "--plan", &plan, "--dry-run", "-o", "yaml"]),
     ] {
         assert!(out.contains("x-****"), "{out}");
         assert!(!out.contains("hush"), "{out}");
     }
-    assert!(shown("hush-2", &["diff", "-f", &file, "--show-env-values"]).contains("x-hush-2"));
+    assert!(
+        stdout_with_env("hush-2", &["diff", "-f", &file, "--show-env-values"]).contains("x-hush-2")
+    );
 }

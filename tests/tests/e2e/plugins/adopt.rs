@@ -10,160 +10,168 @@ use kctl_tests::{plugins, until};
 use serde_json::Value;
 
 /// Installs a plugin by hand: files in a directory of the node's own, two lines in its kong.conf, prepare, reload.
-fn by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) -> PathBuf {
-    let lua = cluster
+/// Returns the plugin's directory.
+fn install_by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) -> PathBuf {
+    let lua_root = cluster
         .temp()
         .join(format!("hand-{}", node["id"].as_str().unwrap()));
-    let place = lua.join("kong/plugins").join(name);
-    fs::create_dir_all(&place).unwrap();
+    let plugin_dir = lua_root.join("kong/plugins").join(name);
+    fs::create_dir_all(&plugin_dir).unwrap();
     for file in ["handler.lua", "schema.lua"] {
         fs::copy(
             sources.join("kong/plugins").join(name).join(file),
-            place.join(file),
+            plugin_dir.join(file),
         )
         .unwrap();
     }
+
     let conf = node["conf"].as_str().unwrap();
     let text = fs::read_to_string(conf).unwrap();
     let path = format!(
         "lua_package_path = {}/?.lua;./?.lua;./?/init.lua;",
-        lua.display()
+        lua_root.display()
     );
     fs::write(conf, format!("{text}\nplugins = bundled,{name}\n{path}\n")).unwrap();
     let kong = node["kong"].as_str().unwrap();
     let prefix = node["prefix"].as_str().unwrap();
+
     for args in [
         vec!["prepare", "-c", conf, "-p", prefix],
         vec!["reload", "-p", prefix],
     ] {
-        let ended = Command::new(kong).args(&args).output().unwrap();
-        assert!(ended.status.success(), "{ended:?}");
+        let output = Command::new(kong).args(&args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
     until("the plugin of this node", || cluster.loaded(node, name));
-    place
+    plugin_dir
 }
 
-fn pair(cluster: &Cluster, name: &str, version: &str) -> Vec<PathBuf> {
+/// Installs a plugin by hand on every node, and returns its directory on each.
+fn install_by_hand_everywhere(cluster: &Cluster, name: &str, version: &str) -> Vec<PathBuf> {
     let sources = plugins::good(cluster.temp(), name, version);
     cluster
         .nodes()
         .iter()
-        .map(|node| by_hand(cluster, node, &sources, name))
+        .map(|node| install_by_hand(cluster, node, &sources, name))
         .collect()
 }
 
-fn found(cluster: &Cluster, node: &str) -> Value {
+/// The plugins that the node has, but that kctl does not manage.
+fn unmanaged_plugins(cluster: &Cluster, node: &str) -> Value {
     cluster.json(&["node", "get", node])["found"].clone()
 }
 
 #[test]
 fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
     let cluster = Cluster::start(1, 2);
-    let places = pair(&cluster, "handmade", "1.0.0");
-    let id = |n: usize| cluster.nodes()[n]["id"].as_str().unwrap().to_owned();
-    let seen = until("both nodes to report it", || {
-        let all = [found(&cluster, &id(0)), found(&cluster, &id(1))];
-        all.iter()
-            .all(|f| f[0]["name"] == "handmade" && f[0]["loaded"] == true)
-            .then_some(all)
+    let plugin_dirs = install_by_hand_everywhere(&cluster, "handmade", "1.0.0");
+    let reports = until("both nodes to report it", || {
+        let reports = ["kong-1", "kong-2"].map(|id| unmanaged_plugins(&cluster, id)[0].clone());
+        reports
+            .iter()
+            .all(|plugin| plugin["name"] == "handmade" && plugin["loaded"] == true)
+            .then_some(reports)
     });
-    assert_eq!(seen[0][0]["version"], "1.0.0");
-    assert_eq!(seen[0][0]["dir"], places[0].to_str().unwrap());
-    assert_eq!(seen[0][0]["digest"], seen[1][0]["digest"]);
+    assert_eq!(reports[0]["version"], "1.0.0");
+    assert_eq!(reports[0]["dir"], plugin_dirs[0].to_str().unwrap());
+    assert_eq!(reports[0]["digest"], reports[1]["digest"]);
 
     // kctl does not manage it yet, so it rejects an install.
     let sources = cluster.temp().join("handmade-1.0.0");
-    let refused = cluster.install(&sources);
-    assert_ne!(refused.code, 0, "{refused:?}");
-    assert!(refused.err.contains("PLUGIN_NOT_OURS"), "{refused:?}");
+    cluster.install(&sources).fails_with("PLUGIN_NOT_OURS");
 
+    // The adoption changes no file and reloads no node.
     let before: Vec<_> = cluster
         .nodes()
         .iter()
         .map(|n| (cluster.footprint(n), cluster.hups(n)))
         .collect();
-    let adopted = cluster.kctl(&["node", "adopt", &id(0), "handmade", "--yes"]);
-    assert_eq!(adopted.code, 0, "{adopted:?}");
+    cluster
+        .kctl(&["node", "adopt", "kong-1", "handmade", "--yes"])
+        .ok();
     let after: Vec<_> = cluster
         .nodes()
         .iter()
         .map(|n| (cluster.footprint(n), cluster.hups(n)))
         .collect();
     assert_eq!(after, before);
+
     let plugin = cluster.json(&["plugin", "get", "handmade"]);
-    assert_eq!(
-        (&plugin["version"], &plugin["nodes_enabled"]),
-        (&"1.0.0".into(), &2.into())
-    );
+    assert_eq!(plugin["version"], "1.0.0");
+    assert_eq!(plugin["nodes_enabled"], 2);
     until("nothing to be left to adopt", || {
-        found(&cluster, &id(0))
+        unmanaged_plugins(&cluster, "kong-1")
             .as_array()
             .unwrap()
             .is_empty()
             .then_some(())
     });
-    let nothing = cluster.kctl(&["node", "adopt", &id(0)]);
-    assert!(nothing.code != 0, "{nothing:?}");
-    assert!(nothing.err.contains("NOTHING_TO_ADOPT"), "{nothing:?}");
+    cluster
+        .kctl(&["node", "adopt", "kong-1"])
+        .fails_with("NOTHING_TO_ADOPT");
 
     // From now on it is managed like any other plugin, but files that were installed by hand are never deleted.
-    let next = plugins::good(cluster.temp(), "handmade", "2.0.0");
-    let upgraded = cluster.kctl(&[
-        "plugin",
-        "install",
-        next.to_str().unwrap(),
-        "--all-nodes",
-        "--method",
-        "store",
-    ]);
-    assert_eq!(upgraded.code, 0, "{upgraded:?}");
+    let upgrade = plugins::good(cluster.temp(), "handmade", "2.0.0");
+    cluster
+        .kctl(&[
+            "plugin",
+            "install",
+            upgrade.to_str().unwrap(),
+            "--all-nodes",
+            "--method",
+            "store",
+        ])
+        .ok();
     assert_eq!(
         cluster.loaded_on("handmade"),
         vec![Some("2.0.0".to_owned()); 2]
     );
-    let removed = cluster.remove("handmade");
-    assert_eq!(removed.code, 0, "{removed:?}");
+
+    cluster.remove("handmade").ok();
     assert_eq!(cluster.loaded_on("handmade"), vec![None; 2]);
-    assert!(places.iter().all(|p| p.join("handler.lua").is_file()));
+    assert!(plugin_dirs.iter().all(|p| p.join("handler.lua").is_file()));
 }
 
 #[test]
 fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
     let cluster = Cluster::start(1, 2);
-    let places = pair(&cluster, "handmade", "1.0.0");
-    fs::write(places[1].join("more.lua"), "return {}\n").unwrap();
+    let plugin_dirs = install_by_hand_everywhere(&cluster, "handmade", "1.0.0");
+    fs::write(plugin_dirs[1].join("more.lua"), "return {}\n").unwrap();
     let id = cluster.nodes()[0]["id"].as_str().unwrap().to_owned();
-    let other = cluster.nodes()[1]["id"].as_str().unwrap().to_owned();
+    let other_id = cluster.nodes()[1]["id"].as_str().unwrap().to_owned();
     until("both nodes to report it", || {
-        let one = found(&cluster, &id);
-        let two = found(&cluster, &other);
+        let first_report = unmanaged_plugins(&cluster, &id);
+        let second_report = unmanaged_plugins(&cluster, &other_id);
+
         // A report from between the edit of kong.conf and `kong prepare` has the name, but no digest.
-        let has_files = |found: &Value| {
-            found["name"] == "handmade"
-                && found["digest"]
+        let has_files = |plugin: &Value| {
+            plugin["name"] == "handmade"
+                && plugin["digest"]
                     .as_str()
                     .is_some_and(|digest| !digest.is_empty())
         };
-        (has_files(&one[0]) && has_files(&two[0]) && one[0]["digest"] != two[0]["digest"])
+        (has_files(&first_report[0])
+            && has_files(&second_report[0])
+            && first_report[0]["digest"] != second_report[0]["digest"])
             .then_some(())
     });
-    let refused = cluster.kctl(&["node", "adopt", &id, "--yes"]);
-    assert!(refused.code != 0, "{refused:?}");
-    assert!(refused.err.contains("ADOPT_DIFFERS"), "{refused:?}");
+    cluster
+        .kctl(&["node", "adopt", &id, "--yes"])
+        .fails_with("ADOPT_DIFFERS");
 
-    let next = plugins::good(cluster.temp(), "handmade", "2.0.0");
-    let next = next.to_str().unwrap();
-    let refused = cluster.kctl(&["plugin", "install", next, "--all-nodes"]);
-    assert!(refused.code != 0, "{refused:?}");
-    assert!(refused.err.contains("--replace"), "{refused:?}");
-    let replaced = cluster.kctl(&["plugin", "install", next, "--all-nodes", "--replace"]);
-    assert_eq!(replaced.code, 0, "{replaced:?}");
+    let upgrade = plugins::good(cluster.temp(), "handmade", "2.0.0");
+    let upgrade = upgrade.to_str().unwrap();
+    cluster
+        .kctl(&["plugin", "install", upgrade, "--all-nodes"])
+        .fails_with("--replace");
+    cluster
+        .kctl(&["plugin", "install", upgrade, "--all-nodes", "--replace"])
+        .ok();
     assert_eq!(
         cluster.loaded_on("handmade"),
         vec![Some("2.0.0".to_owned()); 2]
     );
-    assert!(places.iter().all(|p| p.join("handler.lua").is_file()));
-    let removed = cluster.remove("handmade");
-    assert_eq!(removed.code, 0, "{removed:?}");
+    assert!(plugin_dirs.iter().all(|p| p.join("handler.lua").is_file()));
+    cluster.remove("handmade").ok();
     assert_eq!(cluster.loaded_on("handmade"), vec![None; 2]);
 }

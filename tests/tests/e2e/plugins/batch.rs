@@ -8,22 +8,39 @@ use kctl_tests::shapes::{kong, stop_kong, text};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-fn install(cluster: &Cluster, names: &[&str], more: &[&str]) -> KctlOutput {
-    let root = cluster.temp().to_owned();
+use crate::fixtures::exit_code;
+
+/// Installs version 1.0.0 of these plugins with one command.
+fn install(cluster: &Cluster, names: &[&str], extra_args: &[&str]) -> KctlOutput {
+    let root = cluster.temp();
     let sources: Vec<_> = names
         .iter()
-        .map(|name| plugins::good(&root, name, "1.0.0"))
+        .map(|name| plugins::good(root, name, "1.0.0"))
         .collect();
     let sources: Vec<_> = sources.iter().map(|path| path.to_str().unwrap()).collect();
-    cluster.kctl(&[&["plugin", "install"], &sources[..], &["--all-nodes"], more].concat())
+    cluster.kctl(
+        &[
+            &["plugin", "install"],
+            &sources[..],
+            &["--all-nodes"],
+            extra_args,
+        ]
+        .concat(),
+    )
 }
 
-fn hups(cluster: &Cluster) -> Vec<usize> {
+fn reload_counts(cluster: &Cluster) -> Vec<usize> {
     cluster
         .nodes()
         .iter()
         .map(|node| cluster.hups(node))
         .collect()
+}
+
+#[track_caller]
+fn assert_each_node_reloaded_once(cluster: &Cluster, counts_before: &[usize]) {
+    let expected: Vec<_> = counts_before.iter().map(|count| count + 1).collect();
+    assert_eq!(reload_counts(cluster), expected);
 }
 
 fn operations(cluster: &Cluster) -> Vec<Value> {
@@ -37,50 +54,51 @@ fn operations(cluster: &Cluster) -> Vec<Value> {
 #[test]
 fn a_batch_reloads_each_node_once() {
     let cluster = Cluster::start(1, 3);
-    let before = hups(&cluster);
-    let ran = install(&cluster, &["alpha", "beta"], &[]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let before = reload_counts(&cluster);
+    let output = install(&cluster, &["alpha", "beta"], &[]);
+    assert_eq!(output.code, 0, "{output:?}");
     for name in ["alpha", "beta"] {
         assert!(
-            ran.out
+            output
+                .out
                 .contains(&format!("✔ {name} 1.0.0 is loaded on 3/3 nodes")),
-            "{ran:?}"
+            "{output:?}"
         );
         assert_eq!(cluster.loaded_on(name), vec![Some("1.0.0".to_owned()); 3]);
     }
-    assert_eq!(
-        hups(&cluster),
-        before.iter().map(|n| n + 1).collect::<Vec<_>>()
-    );
-    let begun = operations(&cluster);
-    assert_eq!(begun.len(), 2);
-    assert!(
-        begun[0]["batch"].as_str().is_some_and(|b| !b.is_empty()),
-        "{:#}",
-        begun[0]
-    );
-    assert_eq!(begun[0]["batch"], begun[1]["batch"]);
-    assert_eq!(begun[0]["created_at"], begun[1]["created_at"]);
-    let ran = install(&cluster, &["alpha", "beta"], &[]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains("alpha is already installed"), "{ran:?}");
+    assert_each_node_reloaded_once(&cluster, &before);
 
-    let before = hups(&cluster);
-    let ran = cluster.kctl(&["plugin", "remove", "alpha", "beta", "--all-nodes", "--yes"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    for name in ["alpha", "beta"] {
-        assert!(ran.out.contains(&format!("✔ removed {name}")), "{ran:?}");
-        assert!(
-            cluster
-                .nodes()
-                .iter()
-                .all(|node| cluster.files(node, name).is_empty())
-        );
-    }
-    assert_eq!(
-        hups(&cluster),
-        before.iter().map(|n| n + 1).collect::<Vec<_>>()
+    // Each plugin has its own operation, in the same batch.
+    let batch = operations(&cluster);
+    assert_eq!(batch.len(), 2);
+    assert!(
+        batch[0]["batch"].as_str().is_some_and(|b| !b.is_empty()),
+        "{:#}",
+        batch[0]
     );
+    assert_eq!(batch[0]["batch"], batch[1]["batch"]);
+    assert_eq!(batch[0]["created_at"], batch[1]["created_at"]);
+
+    let output = install(&cluster, &["alpha", "beta"], &[]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.out.contains("alpha is already installed"),
+        "{output:?}"
+    );
+
+    let before = reload_counts(&cluster);
+    let output = cluster.kctl(&["plugin", "remove", "alpha", "beta", "--all-nodes", "--yes"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    for name in ["alpha", "beta"] {
+        assert!(
+            output.out.contains(&format!("✔ removed {name}")),
+            "{output:?}"
+        );
+        for node in &cluster.nodes() {
+            assert!(cluster.files(node, name).is_empty());
+        }
+    }
+    assert_each_node_reloaded_once(&cluster, &before);
 }
 
 #[test]
@@ -93,46 +111,53 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         .map(|n| n["agent_pid"].clone())
         .collect();
     agents.iter().for_each(hold);
-    let root = cluster.temp().to_owned();
-    let alpha = plugins::good(&root, "alpha", "1.0.0");
-    let ran = cluster.kctl(&[
+    let root = cluster.temp();
+    let alpha = plugins::good(root, "alpha", "1.0.0");
+    let output = cluster.kctl(&[
         "plugin",
         "install",
         alpha.to_str().unwrap(),
         "--all-nodes",
         "--detach",
     ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let first = ran.out.trim().to_owned();
-    let ran = install(&cluster, &["beta", "alpha"], &["--detach"]);
-    assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.err.contains("PLUGIN_BUSY"), "{ran:?}");
+    assert_eq!(output.code, 0, "{output:?}");
+    let first_id = output.out.trim().to_owned();
+
+    // The running operation locks alpha, which rejects a batch that contains it.
+    let output = install(&cluster, &["beta", "alpha"], &["--detach"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("PLUGIN_BUSY"), "{output:?}");
     assert!(
-        ran.err.contains(&format!("alpha: operation {first}")),
-        "{ran:?}"
+        output.err.contains(&format!("alpha: operation {first_id}")),
+        "{output:?}"
     );
-    assert!(!ran.err.contains("beta: "), "{ran:?}");
+    assert!(!output.err.contains("beta: "), "{output:?}");
     assert_eq!(
         operations(&cluster).len(),
         1,
         "beta must not be installed without alpha"
     );
-    let ran = install(&cluster, &["beta", "gamma"], &["--name", "beta"]);
-    assert!(ran.code == 64, "{ran:?}");
-    assert!(ran.err.contains("SEVERAL_PLUGINS"), "{ran:?}");
-    agents.iter().for_each(|agent| signal(agent, "CONT"));
-    assert_eq!(cluster.wait_ended(&first)["phase"], "Succeeded");
+
+    let output = install(&cluster, &["beta", "gamma"], &["--name", "beta"]);
+    assert_eq!(output.code, exit_code::USAGE, "{output:?}");
+    assert!(output.err.contains("SEVERAL_PLUGINS"), "{output:?}");
+    for agent in &agents {
+        signal(agent, "CONT");
+    }
+    assert_eq!(cluster.wait_ended(&first_id)["phase"], "Succeeded");
 
     // A repeated request returns the operations of the first one.
-    let id = ["--request-id", "0192f000-0000-7000-8000-000000000001"];
-    assert_eq!(install(&cluster, &["beta", "gamma"], &id).code, 0);
-    let begun = operations(&cluster).len();
-    assert_eq!(install(&cluster, &["beta", "gamma"], &id).code, 0);
-    assert_eq!(operations(&cluster).len(), begun);
-    let ran = install(&cluster, &["beta", "delta"], &id);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("REQUEST_ID_REUSED"), "{ran:?}");
-    let ran = cluster.kctl(&[
+    let request_id = ["--request-id", "0192f000-0000-7000-8000-000000000001"];
+    install(&cluster, &["beta", "gamma"], &request_id).ok();
+    let operation_count = operations(&cluster).len();
+    install(&cluster, &["beta", "gamma"], &request_id).ok();
+    assert_eq!(operations(&cluster).len(), operation_count);
+    let output = install(&cluster, &["beta", "delta"], &request_id);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("REQUEST_ID_REUSED"), "{output:?}");
+
+    // An unknown plugin rejects a batch of removals.
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "beta",
@@ -140,8 +165,8 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "--all-nodes",
         "--yes",
     ]);
-    assert!(ran.code == 5, "{ran:?}");
-    assert!(ran.err.contains("nowhere: "), "{ran:?}");
+    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
+    assert!(output.err.contains("nowhere: "), "{output:?}");
     assert_eq!(cluster.loaded_on("beta"), vec![Some("1.0.0".to_owned()); 2]);
 }
 
@@ -157,51 +182,61 @@ fn interventions_apply_to_the_whole_batch() {
         "-o",
         "json",
     ];
-    let ran = install(&cluster, &["alpha", "beta"], &waves);
-    let begun: Value = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
-    let batch = begun["batch"].as_str().unwrap();
-    let all = || {
+    let output = install(&cluster, &["alpha", "beta"], &waves);
+    let response: Value =
+        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+    let batch = response["batch"].as_str().unwrap();
+    let batch_operations = || {
         cluster.json(&["operation", "status", batch])["operations"]
             .as_array()
             .unwrap()
             .clone()
     };
     until("both to wait after the first wave", || {
-        all().iter().all(|o| o["phase"] == "Paused").then_some(())
+        batch_operations()
+            .iter()
+            .all(|o| o["phase"] == "Paused")
+            .then_some(())
     });
 
-    let ran = cluster.kctl(&["operation", "promote", batch, "--dry-run"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(all().iter().all(|o| o["phase"] == "Paused"), "{ran:?}");
-    let id = ["--request-id", "0192f000-0000-7000-8000-000000000002"];
+    let output = cluster.kctl(&["operation", "promote", batch, "--dry-run"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        batch_operations().iter().all(|o| o["phase"] == "Paused"),
+        "{output:?}"
+    );
+
+    // With the same request id, a second promotion succeeds too.
+    let request_id = ["--request-id", "0192f000-0000-7000-8000-000000000002"];
     for _again in 0..2 {
-        let ran = cluster.kctl(&[&["operation", "promote", batch][..], &id].concat());
-        assert!(ran.code == 0, "{ran:?}");
-        assert!(ran.out.matches("Succeeded").count() >= 2, "{ran:?}");
+        let output = cluster.kctl(&[&["operation", "promote", batch][..], &request_id].concat());
+        assert_eq!(output.code, 0, "{output:?}");
+        assert!(output.out.matches("Succeeded").count() >= 2, "{output:?}");
     }
+
     for name in ["alpha", "beta"] {
         assert_eq!(cluster.loaded_on(name), vec![Some("1.0.0".to_owned()); 2]);
-        let ran = cluster.kctl(&["operation", "logs", batch]);
-        assert!(ran.code == 0, "{ran:?}");
+        let output = cluster.kctl(&["operation", "logs", batch]);
+        assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            ran.out.contains(&format!("{name} enable wave 2")),
-            "{ran:?}"
+            output.out.contains(&format!("{name} enable wave 2")),
+            "{output:?}"
         );
     }
-    let ran = cluster.kctl(&["operation", "abort", batch]);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("OPERATION_ENDED"), "{ran:?}");
-    let ran = cluster.kctl(&["operation", "status", "nowhere"]);
-    assert!(ran.code == 5, "{ran:?}");
-    assert!(ran.err.contains("OPERATION_NOT_FOUND"), "{ran:?}");
+
+    let output = cluster.kctl(&["operation", "abort", batch]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("OPERATION_ENDED"), "{output:?}");
+    let output = cluster.kctl(&["operation", "status", "nowhere"]);
+    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
+    assert!(output.err.contains("OPERATION_NOT_FOUND"), "{output:?}");
 }
 
 #[test]
 fn a_failed_install_rolls_the_whole_batch_back() {
     let cluster = Cluster::start(1, 4);
-    let root = cluster.temp().to_owned();
-    let ran = install(&cluster, &["alpha"], &[]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let root = cluster.temp();
+    install(&cluster, &["alpha"], &[]).ok();
     let nodes = cluster.nodes();
     std::fs::write(
         format!("{}/poison", nodes[2]["prefix"].as_str().unwrap()),
@@ -211,28 +246,28 @@ fn a_failed_install_rolls_the_whole_batch_back() {
 
     // The install fails in the third wave. By then, the first two waves have both of the other plugins.
     let sources = [
-        plugins::good(&root, "alpha", "2.0.0"),
-        plugins::good(&root, "beta", "1.0.0"),
-        plugins::poisonable(&root, "moody", "1.0.0"),
+        plugins::good(root, "alpha", "2.0.0"),
+        plugins::good(root, "beta", "1.0.0"),
+        plugins::poisonable(root, "moody", "1.0.0"),
     ];
     let sources: Vec<_> = sources.iter().map(|path| path.to_str().unwrap()).collect();
     let rollout = ["--all-nodes", "--waves", "1,2,100%", "--bake", "0s"];
-    let ran = cluster.kctl(&[&["plugin", "install"], &sources[..], &rollout[..]].concat());
-    assert_eq!(ran.code, 3, "{ran:?}");
-    assert!(ran.err.contains("this node is poisoned"), "{ran:?}");
-    assert!(ran.err.contains("BATCH_WENT_BACK"), "{ran:?}");
+    let output = cluster.kctl(&[&["plugin", "install"], &sources[..], &rollout[..]].concat());
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(output.err.contains("this node is poisoned"), "{output:?}");
+    assert!(output.err.contains("BATCH_WENT_BACK"), "{output:?}");
     assert_eq!(
         cluster.loaded_on("alpha"),
         vec![Some("1.0.0".to_owned()); 4]
     );
+
     for name in ["beta", "moody"] {
         assert_eq!(cluster.loaded_on(name), vec![None; 4]);
-        assert!(
-            nodes
-                .iter()
-                .all(|node| cluster.files(node, name).is_empty())
-        );
+        for node in &nodes {
+            assert!(cluster.files(node, name).is_empty());
+        }
     }
+
     let phases: Vec<_> = operations(&cluster)
         .iter()
         .map(|o| o["phase"].clone())
@@ -244,8 +279,9 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     );
 }
 
-/// A release that brings the module `motto` in its own version, and loads with no other.
-fn with_motto(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
+/// A release that brings the shared module `motto` in its own version, and loads with no other.
+/// Its workers fail on a node whose prefix has a file `NAME-VERSION`.
+fn write_with_shared_module(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     let code = format!(
         "assert(require('motto') == '{version}')\n\
          function Handler:init_worker() assert(not io.open(ngx.config.prefix() .. '/{name}-{version}'), 'poisoned') end"
@@ -255,15 +291,16 @@ fn with_motto(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
     root
 }
 
-fn install_both(cluster: &Cluster, version: &str, more: &[&str]) -> KctlOutput {
-    let sources = ["seal", "stamp"].map(|name| with_motto(cluster, name, version));
+/// Installs the plugins `seal` and `stamp`, which share a module, as one batch.
+fn install_both(cluster: &Cluster, version: &str, extra_args: &[&str]) -> KctlOutput {
+    let sources = ["seal", "stamp"].map(|name| write_with_shared_module(cluster, name, version));
     let sources = sources.each_ref().map(|path| path.to_str().unwrap());
     cluster.kctl(
         &[
             &["plugin", "install"],
             &sources[..],
             &["--all-nodes", "--bake", "0s"],
-            more,
+            extra_args,
         ]
         .concat(),
     )
@@ -283,26 +320,24 @@ fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
     let cluster = Cluster::start(1, 2);
     install_both(&cluster, "1.0.0", &[]).ok();
     cluster
-        .install(&with_motto(&cluster, "seal", "2.0.0"))
+        .install(&write_with_shared_module(&cluster, "seal", "2.0.0"))
         .fails_with("MODULE_CONFLICT");
 
-    let before = hups(&cluster);
+    let before = reload_counts(&cluster);
     install_both(&cluster, "2.0.0", &[]).ok();
     assert_both_run(&cluster, "2.0.0");
-    assert_eq!(
-        hups(&cluster),
-        before.iter().map(|n| n + 1).collect::<Vec<_>>()
-    );
+    assert_each_node_reloaded_once(&cluster, &before);
 
+    // One plugin fails on the second node. The first node reloads twice: forward, and back.
     std::fs::write(
         format!("{}/stamp-3.0.0", text(&cluster.nodes()[1], "prefix")),
         "",
     )
     .unwrap();
-    let before = hups(&cluster)[0];
+    let before = reload_counts(&cluster)[0];
     install_both(&cluster, "3.0.0", &[]).fails_with("poisoned");
     assert_both_run(&cluster, "2.0.0");
-    assert_eq!(hups(&cluster)[0], before + 2);
+    assert_eq!(reload_counts(&cluster)[0], before + 2);
 
     install_both(&cluster, "1.0.0", &["--allow-downgrade"]).ok();
     assert_both_run(&cluster, "1.0.0");
@@ -313,17 +348,19 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     install_both(&cluster, "1.0.0", &[]).ok();
     let nodes = cluster.nodes();
+
+    // The upgrade misses one node whose agent is frozen, and one whose Kong is down.
     hold(&nodes[1]["agent_pid"]);
     stop_kong(&nodes[2]);
 
-    let begun: Value =
+    let response: Value =
         serde_json::from_str(&install_both(&cluster, "2.0.0", &["--detach", "-o", "json"]).ok())
             .unwrap();
     cluster
         .kctl(&[
             "operation",
             "excuse",
-            text(&begun, "batch"),
+            text(&response, "batch"),
             "--node",
             "kong-2",
             "-m",
@@ -355,11 +392,11 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
         let is_new = loaded
             .iter()
             .all(|version| version.as_deref() == Some("2.0.0"));
-        (is_new
-            && cluster.json(&["status"])["attention"]
-                .as_array()?
-                .is_empty())
-        .then_some(())
+        if !is_new {
+            return None;
+        }
+        let status = cluster.json(&["status"]);
+        status["attention"].as_array()?.is_empty().then_some(())
     });
 }
 
@@ -375,14 +412,15 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
         assert_eq!(log.matches("trying a scratch Kong").count(), 1, "{log}");
     }
 
+    // The shared preflight fails, and only the broken plugin gets Kong's error.
     let root = cluster.temp();
-    let before = hups(&cluster);
+    let before = reload_counts(&cluster);
     let sources = [
         plugins::good(root, "alpha", "2.0.0"),
         plugins::broken_init_worker(root, "beta", "2.0.0"),
     ];
     let sources = sources.each_ref().map(|path| path.to_str().unwrap());
-    let ran = cluster.kctl(
+    let output = cluster.kctl(
         &[
             &[
                 "plugin",
@@ -396,8 +434,13 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
         ]
         .concat(),
     );
-    let ended: Value = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
-    let codes = [0, 1].map(|n| &ended["operations"][n]["error"]["code"]);
-    assert_eq!(codes, ["BATCH_WENT_BACK", "INIT_WORKER_FAILED"], "{ran:?}");
-    assert_eq!(hups(&cluster), before);
+    let response: Value =
+        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+    let codes = [0, 1].map(|n| &response["operations"][n]["error"]["code"]);
+    assert_eq!(
+        codes,
+        ["BATCH_WENT_BACK", "INIT_WORKER_FAILED"],
+        "{output:?}"
+    );
+    assert_eq!(reload_counts(&cluster), before);
 }

@@ -1,4 +1,4 @@
-//! Plugins that are given as a URL.
+//! Plugins that are given as a URL: redirects, size limits, checksums, proxies and signatures.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -26,25 +26,27 @@ fn command(dir: &Path, args: &[&str]) -> Command {
 }
 
 /// Starts a server with a rock, a redirect to it, and URLs that fail. It ends with the test.
-fn serve(rock: Vec<u8>) -> String {
+fn start_server(rock: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             // A client that has read enough closes the connection.
-            let _closed = answer(stream, &rock);
+            let _ = answer_request(stream, &rock);
         }
     });
     address
 }
 
-fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
+fn answer_request(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream.try_clone()?).lines();
-    let first = lines.next().transpose()?.unwrap_or_default();
+    let request_line = lines.next().transpose()?.unwrap_or_default();
+    // Skip the headers.
     lines.map_while(Result::ok).find(String::is_empty);
-    let head =
-        |status: &str, more: &str| format!("HTTP/1.1 {status}\r\nConnection: close\r\n{more}\r\n");
-    match first.split(' ').nth(1).unwrap_or_default() {
+    let head = |status: &str, headers: &str| {
+        format!("HTTP/1.1 {status}\r\nConnection: close\r\n{headers}\r\n")
+    };
+    match request_line.split(' ').nth(1).unwrap_or_default() {
         "/latest" => {
             stream.write_all(head("302 Found", "Location: /probe-2.1.0-1.all.rock\r\n").as_bytes())
         }
@@ -60,6 +62,7 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
             )?;
             stream.write_all(rock)
         }
+
         // Only a proxy is asked for a whole URL.
         url if url.starts_with("http://") => {
             stream.write_all(head("502 Bad Gateway", "").as_bytes())
@@ -78,17 +81,22 @@ fn a_plugin_can_be_given_as_a_url() {
     );
     let rock = std::fs::read(temp.path().join(packed.out.trim())).unwrap();
     let digest = Digest::of(&rock).to_string();
-    let server = serve(rock);
-    let lint = |path: &str, more: &[&str]| {
+    let server = start_server(rock);
+    let lint = |path: &str, extra_args: &[&str]| {
         let url = format!("{server}{path}");
-        kctl(temp.path(), &[&["plugin", "lint", &url], more].concat())
+        kctl(
+            temp.path(),
+            &[&["plugin", "lint", &url], extra_args].concat(),
+        )
     };
+
     for path in ["/probe-2.1.0-1.all.rock", "/latest"] {
-        let ran = lint(path, &["--sha256", &digest]);
-        assert!(ran.code == 0, "{path}: {ran:?}");
-        assert!(ran.out.contains("probe 2.1.0"), "{path}: {ran:?}");
+        let output = lint(path, &["--sha256", &digest]);
+        assert_eq!(output.code, 0, "{path}: {output:?}");
+        assert!(output.out.contains("probe 2.1.0"), "{path}: {output:?}");
     }
-    for (path, more, code) in [
+
+    for (path, extra_args, code) in [
         (
             "/latest",
             &["--sha256", &Digest::of(b"other").to_string()][..],
@@ -98,13 +106,14 @@ fn a_plugin_can_be_given_as_a_url() {
         ("/loop", &[], "DOWNLOAD_FAILED"),
         ("/endless.rock", &[], "ARCHIVE_TOO_LARGE"),
     ] {
-        let ran = lint(path, more);
-        assert!(ran.code != 0, "{path}: {ran:?}");
-        assert!(ran.err.contains(code), "{path}: {ran:?}");
-        assert!(ran.out.is_empty(), "{path}: {ran:?}");
+        let output = lint(path, extra_args);
+        assert_ne!(output.code, 0, "{path}: {output:?}");
+        assert!(output.err.contains(code), "{path}: {output:?}");
+        assert!(output.out.is_empty(), "{path}: {output:?}");
     }
+
     // `--sha256` applies to files too.
-    let ran = kctl(
+    let output = kctl(
         temp.path(),
         &[
             "plugin",
@@ -114,18 +123,19 @@ fn a_plugin_can_be_given_as_a_url() {
             &Digest::of(b"other").to_string(),
         ],
     );
-    assert!(ran.err.contains("SHA256_MISMATCH"), "{ran:?}");
+    assert!(output.err.contains("SHA256_MISMATCH"), "{output:?}");
 }
 
 #[test]
 fn proxy_variables_follow_the_rules_of_curl() {
+    // The error shows who answered: the server lacks the file, and the proxy fails every request.
     const DIRECT: &str = "answers 404";
     const PROXIED: &str = "answers 502";
     let temp = tempfile::tempdir().unwrap();
-    let server = serve(Vec::new());
-    let proxy = serve(Vec::new());
+    let server = start_server(Vec::new());
+    let proxy = start_server(Vec::new());
     let proxy = proxy.as_str();
-    let named = server.replace("127.0.0.1", "localhost");
+    let server_by_name = server.replace("127.0.0.1", "localhost");
 
     for (url, variables, expected) in [
         (&server, &[("http_proxy", proxy)][..], PROXIED),
@@ -158,12 +168,12 @@ fn proxy_variables_follow_the_rules_of_curl() {
             PROXIED,
         ),
         (
-            &named,
+            &server_by_name,
             &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")],
             DIRECT,
         ),
         (
-            &named,
+            &server_by_name,
             &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")],
             PROXIED,
         ),
@@ -177,13 +187,13 @@ fn proxy_variables_follow_the_rules_of_curl() {
             temp.path(),
             &["plugin", "lint", &format!("{url}/absent.rock")],
         );
-        let ran: KctlOutput = lint
+        let output: KctlOutput = lint
             .envs(variables.iter().copied())
             .output()
             .unwrap()
             .into();
-        assert!(ran.err.contains(expected), "{variables:?}: {ran:?}");
-        assert!(!ran.err.contains("secret"), "{variables:?}: {ran:?}");
+        assert!(output.err.contains(expected), "{variables:?}: {output:?}");
+        assert!(!output.err.contains("secret"), "{variables:?}: {output:?}");
     }
 }
 
@@ -191,7 +201,7 @@ fn proxy_variables_follow_the_rules_of_curl() {
 fn an_install_finds_the_signature_that_was_made_for_its_url() {
     let cluster = Cluster::start(1, 1);
     let dir = cluster.temp();
-    let packed = kctl(
+    let output = kctl(
         dir,
         &[
             "plugin",
@@ -201,7 +211,7 @@ fn an_install_finds_the_signature_that_was_made_for_its_url() {
             "name",
         ],
     );
-    let url = serve(std::fs::read(dir.join(packed.out.trim())).unwrap()) + "/latest";
+    let url = start_server(std::fs::read(dir.join(output.out.trim())).unwrap()) + "/latest";
     kctl(dir, &["plugin", "keygen", "--file", "ours"]).ok();
     cluster
         .kctl(&[
@@ -239,16 +249,16 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
         ],
     )
     .ok();
-    let url = serve(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
+    let url = start_server(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
     let apply = |version: &str| {
         let local = plugins::good(dir, "local", version);
         let file = dir.join("kong.yaml");
-        let wanted = format!(
+        let plugin_list = format!(
             "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
         );
         std::fs::write(
             &file,
-            format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {wanted}\n"),
+            format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {plugin_list}\n"),
         )
         .unwrap();
         let mut apply = cluster.command(&["apply", "--yes", "-f"]);

@@ -1,4 +1,8 @@
-//! Plugins in Go, under traffic: a wrong answer is a request that passes without the key, or fails with it.
+//! Plugins in Go, under traffic.
+//!
+//! Such a plugin runs in a *server* process beside Kong, and a *keeper* process restarts that server.
+//! The test plugin, `my-auth`, *guards* the route `/r`: it rejects requests without the right key.
+//! A *wrong answer* is a request that passes without the key, or fails with it.
 
 mod control_groups;
 mod failures;
@@ -16,20 +20,28 @@ use kctl_tests::shapes::text;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
+use crate::fixtures::output::wait_for_status;
+
 const KEEPER: &str = "kctl-keeper";
 /// The default version of the stand-in.
-const NEWEST: &str = "3.9.1";
+const NEWEST_KONG: &str = "3.9.1";
 
-/// A cluster whose processes stay down when they are killed. A real Kong has its own version.
-fn cluster(nodes: usize, version: &str) -> Option<Cluster> {
-    let flags = ["--no-restart", "--kong-version", version];
-    let is_default = version == NEWEST || std::env::var_os("KCTL_TEST_KONG").is_some();
-    go::can_build().then(|| Cluster::start_with(1, nodes, &flags[..if is_default { 1 } else { 3 }]))
+/// Starts a cluster whose processes stay down when they are killed. Returns `None` if the test
+/// plugin cannot be built. A real Kong ignores `kong_version`.
+fn start_cluster(nodes: usize, kong_version: &str) -> Option<Cluster> {
+    if !go::can_build() {
+        return None;
+    }
+    let mut flags = vec!["--no-restart"];
+    if kong_version != NEWEST_KONG && std::env::var_os("KCTL_TEST_KONG").is_none() {
+        flags.extend(["--kong-version", kong_version]);
+    }
+    Some(Cluster::start_with(1, nodes, &flags))
 }
 
-/// As [`cluster`], with version 1.0.0 on the route `/r`.
-fn guarded(nodes: usize, version: &str) -> Option<(Cluster, Vec<Value>)> {
-    let cluster = cluster(nodes, version)?;
+/// Like [`start_cluster`], with version 1.0.0 of the plugin on the route `/r`. Also returns the nodes.
+fn start_guarded_cluster(nodes: usize, version: &str) -> Option<(Cluster, Vec<Value>)> {
+    let cluster = start_cluster(nodes, version)?;
     install(&cluster, "1.0.0", Mode::Good).ok();
     let nodes = cluster.nodes();
     guard_route(&nodes[0], NAME);
@@ -49,14 +61,20 @@ fn conf(node: &Value) -> String {
     fs::read_to_string(text(node, "conf")).unwrap()
 }
 
-/// Waits until the node has one server and one keeper; returns their pids.
-fn only_server(node: &Value) -> (u32, u32) {
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct ServerPids {
+    server: u32,
+    keeper: u32,
+}
+
+/// Waits until the node has exactly one server and one keeper.
+fn wait_for_single_server(node: &Value) -> ServerPids {
     until("one server", || {
         match (
             &processes(lua_dir(node), NAME)[..],
             &processes(lua_dir(node), KEEPER)[..],
         ) {
-            ([server], [keeper]) => Some((*server, *keeper)),
+            (&[server], &[keeper]) => Some(ServerPids { server, keeper }),
             _ => None,
         }
     })
@@ -64,67 +82,67 @@ fn only_server(node: &Value) -> (u32, u32) {
 
 /// The sockets, links and files below `dir`.
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let below = |entry: fs::DirEntry| {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         if entry.file_type().unwrap().is_dir() {
-            files(&entry.path())
+            paths.extend(files(&entry.path()));
         } else {
-            vec![entry.path()]
+            paths.push(entry.path());
         }
-    };
-    fs::read_dir(dir)
-        .unwrap()
-        .flatten()
-        .flat_map(below)
-        .collect()
+    }
+    paths
 }
 
 #[track_caller]
 fn assert_nothing_runs(dir: &Path) {
-    assert_eq!(
-        [NAME, KEEPER].map(|name| processes(dir, name).len()),
-        [0, 0]
-    );
+    assert_eq!(processes(dir, NAME).len(), 0);
+    assert_eq!(processes(dir, KEEPER).len(), 0);
 }
 
 #[track_caller]
 fn assert_no_trace(node: &Value, original_conf: &str) {
-    let prepared = fs::read_to_string(Path::new(text(node, "prefix")).join(".kong_env")).unwrap();
-    assert!(!prepared.contains("my_auth"), "{prepared}");
-    assert!(!prepared.contains(NAME), "{prepared}");
+    let kong_env = fs::read_to_string(Path::new(text(node, "prefix")).join(".kong_env")).unwrap();
+    assert!(!kong_env.contains("my_auth"), "{kong_env}");
+    assert!(!kong_env.contains(NAME), "{kong_env}");
     assert_eq!(conf(node), original_conf);
     assert_nothing_runs(lua_dir(node));
-    let mut left = files(lua_dir(node));
-    // The running agent holds it.
-    left.retain(|file| !file.ends_with(LOCK_FILE));
-    assert_eq!(left, Vec::<PathBuf>::new());
+    let mut leftovers = files(lua_dir(node));
+
+    // The running agent still holds its lock file.
+    leftovers.retain(|file| !file.ends_with(LOCK_FILE));
+    assert_eq!(leftovers, Vec::<PathBuf>::new());
 }
 
-fn a_life_cycle_gives_no_wrong_answer(version: &str) {
-    let Some(cluster) = cluster(2, version) else {
+fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
+    let Some(cluster) = start_cluster(2, version) else {
         return;
     };
     let nodes = cluster.nodes();
-    let originals: Vec<String> = nodes.iter().map(conf).collect();
-    let is_old = cluster.json(&["node", "get", text(&nodes[0], "id")])["kong_version"] == "3.4.2";
+    let original_confs: Vec<String> = nodes.iter().map(conf).collect();
+    let is_kong_3_4 =
+        cluster.json(&["node", "get", text(&nodes[0], "id")])["kong_version"] == "3.4.2";
 
-    let first = install(&cluster, "1.0.0", Mode::Good);
-    assert!(first.code == 0, "{first:?}");
-    assert!(
-        first.err.contains("lets requests through") == is_old,
-        "{first:?}"
+    // kctl warns that Kong 3.4 lets requests through while a server is down.
+    let output = install(&cluster, "1.0.0", Mode::Good);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert_eq!(
+        output.err.contains("lets requests through"),
+        is_kong_3_4,
+        "{output:?}"
     );
     guard_route(&nodes[0], NAME);
     until_guarded(&nodes);
 
-    let runs =
+    let assert_runs =
         |version: &str| assert_eq!(cluster.loaded_on(NAME), vec![Some(version.to_owned()); 2]);
-    let wrong = wrong_answers(&nodes, || {
+    // Clients notice no upgrade, no undo, no reload for another plugin, and no run of the doctor.
+    let affected_nodes = wrong_answers(&nodes, || {
         install(&cluster, "1.1.0", Mode::Good).ok();
-        runs("1.1.0");
+        assert_runs("1.1.0");
         cluster
             .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
             .ok();
-        runs("1.0.0");
+        assert_runs("1.0.0");
 
         cluster
             .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
@@ -136,29 +154,22 @@ fn a_life_cycle_gives_no_wrong_answer(version: &str) {
         cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
             .ok();
-        until("a clean status", || {
-            cluster
-                .kctl(&["status"])
-                .out
-                .contains("Nothing needs attention")
-                .then_some(())
-        });
+        wait_for_status(&cluster, "Nothing needs attention");
     });
-    assert_eq!(wrong, [].into());
+    assert_eq!(affected_nodes, [].into());
 
     cluster.remove(NAME).ok();
-    nodes
-        .iter()
-        .zip(&originals)
-        .for_each(|(node, original)| assert_no_trace(node, original));
+    for (node, original) in nodes.iter().zip(&original_confs) {
+        assert_no_trace(node, original);
+    }
 }
 
 #[test]
 fn a_life_cycle_on_kong_3_9_gives_no_wrong_answer() {
-    a_life_cycle_gives_no_wrong_answer(NEWEST);
+    assert_life_cycle_gives_no_wrong_answer(NEWEST_KONG);
 }
 
 #[test]
 fn a_life_cycle_on_kong_3_4_gives_no_wrong_answer() {
-    a_life_cycle_gives_no_wrong_answer("3.4.2");
+    assert_life_cycle_gives_no_wrong_answer("3.4.2");
 }

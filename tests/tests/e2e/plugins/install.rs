@@ -7,12 +7,14 @@ use kctl_tests::small_filesystem::SmallFilesystem;
 use kctl_tests::until;
 use serde_json::json;
 
-/// Packs the files of `kong/plugins/NAME` in `dir` into a rock or a tar.gz, depending on the extension of `to`.
-fn archive(dir: &std::path::Path, name: &str, to: &std::path::Path) {
+use crate::fixtures::exit_code;
+
+/// Packs the files of `kong/plugins/NAME` in `dir` into a rock or a tar.gz, depending on the extension of `destination`.
+fn write_archive(dir: &std::path::Path, name: &str, destination: &std::path::Path) {
     let lua = dir.join("kong/plugins").join(name);
     let files = ["handler.lua", "schema.lua"].map(|f| (f, std::fs::read(lua.join(f)).unwrap()));
-    let file = std::fs::File::create(to).unwrap();
-    if to.extension().is_some_and(|e| e == "rock") {
+    let file = std::fs::File::create(destination).unwrap();
+    if destination.extension().is_some_and(|e| e == "rock") {
         let mut zip = zip::ZipWriter::new(file);
         for (path, bytes) in &files {
             use std::io::Write as _;
@@ -43,38 +45,49 @@ fn archive(dir: &std::path::Path, name: &str, to: &std::path::Path) {
     }
 }
 
+/// For each node, everything that a failed install must not change.
+fn footprints(cluster: &Cluster) -> Vec<String> {
+    cluster
+        .nodes()
+        .iter()
+        .map(|node| cluster.footprint(node))
+        .collect()
+}
+
 #[test]
 fn directories_rocks_and_archives_can_be_installed() {
     let cluster = Cluster::start(3, 5);
-    let root = cluster.temp().to_owned();
+    let root = cluster.temp();
     let rock = root.join("kong-plugin-by-rock-1.1.0-1.all.rock");
-    archive(&plugins::good(&root, "by-rock", "1.1.0"), "by-rock", &rock);
+    write_archive(&plugins::good(root, "by-rock", "1.1.0"), "by-rock", &rock);
     let tgz = root.join("by-archive.tar.gz");
-    archive(
-        &plugins::good(&root, "by-archive", "1.2.0"),
+    write_archive(
+        &plugins::good(root, "by-archive", "1.2.0"),
         "by-archive",
         &tgz,
     );
+
     for (path, name, version) in [
-        (plugins::good(&root, "by_Dir", "1.0.0"), "by_Dir", "1.0.0"),
+        (plugins::good(root, "by_Dir", "1.0.0"), "by_Dir", "1.0.0"),
         (rock, "by-rock", "1.1.0"),
         (tgz, "by-archive", "1.2.0"),
     ] {
-        let ran = cluster.install(&path);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        cluster.install(&path).ok();
         assert_eq!(cluster.loaded_on(name), vec![Some(version.to_owned()); 5]);
     }
+
+    // `kctl status` agrees with what each Kong reports.
     let status = cluster.json(&["status"]);
     for node in cluster.nodes() {
         let id = node["id"].as_str().unwrap();
-        let seen = status["nodes"]
+        let node_status = status["nodes"]
             .as_array()
             .unwrap()
             .iter()
             .find(|n| n["id"] == id)
             .unwrap();
         for name in ["by_Dir", "by-rock", "by-archive"] {
-            let plugin = seen["plugins"]
+            let plugin = node_status["plugins"]
                 .as_array()
                 .unwrap()
                 .iter()
@@ -87,42 +100,48 @@ fn directories_rocks_and_archives_can_be_installed() {
             );
         }
     }
+
     // Another version of an installed plugin is an upgrade.
-    let ran = cluster.install(&plugins::good(&root, "by_Dir", "1.3.0"));
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster
+        .install(&plugins::good(root, "by_Dir", "1.3.0"))
+        .ok();
     assert_eq!(
         cluster.loaded_on("by_Dir"),
         vec![Some("1.3.0".to_owned()); 5]
     );
     assert_eq!(cluster.newest_operation()["kind"], "upgrade");
+
     // The same version with other files is rejected.
     std::fs::write(
         root.join("by_Dir-1.3.0/kong/plugins/by_Dir/extra.lua"),
         "return 1",
     )
     .unwrap();
-    let ran = cluster.install(&root.join("by_Dir-1.3.0"));
-    assert_eq!(ran.code, 6, "{ran:?}");
-    assert!(ran.err.contains("VERSION_CONFLICT"), "{ran:?}");
+    let output = cluster.install(&root.join("by_Dir-1.3.0"));
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("VERSION_CONFLICT"), "{output:?}");
 }
 
 #[test]
 fn a_plugin_that_kong_cannot_load_changes_nothing() {
     let cluster = Cluster::start(1, 2);
-    let root = cluster.temp().to_owned();
-    let before: Vec<_> = cluster
-        .nodes()
-        .iter()
-        .map(|n| cluster.footprint(n))
-        .collect();
+    let root = cluster.temp();
+    // As a first install.
+    let before = footprints(&cluster);
     for broken in BROKEN {
-        let ran = cluster.install_unjudged(&broken.write(&root, "fresh"));
-        assert_eq!(ran.code, 3, "{}: {ran:?}", broken.kind);
-        assert!(
-            format!("{}{}", ran.out, ran.err).contains(broken.words),
-            "{}: {ran:?}",
+        let output = cluster.install_unjudged(&broken.write(root, "fresh"));
+        assert_eq!(
+            output.code,
+            exit_code::OPERATION_FAILED,
+            "{}: {output:?}",
             broken.kind
         );
+        assert!(
+            format!("{}{}", output.out, output.err).contains(broken.words),
+            "{}: {output:?}",
+            broken.kind
+        );
+
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(&cluster.footprint(node), before, "{}", broken.kind);
             assert!(
@@ -133,16 +152,18 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
             );
         }
     }
-    let ran = cluster.install(&plugins::good(&root, "old", "1.0.0"));
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let before: Vec<_> = cluster
-        .nodes()
-        .iter()
-        .map(|n| cluster.footprint(n))
-        .collect();
+
+    // As an upgrade of a working release.
+    cluster.install(&plugins::good(root, "old", "1.0.0")).ok();
+    let before = footprints(&cluster);
     for broken in BROKEN {
-        let ran = cluster.install_unjudged(&broken.write(&root, "old"));
-        assert_eq!(ran.code, 3, "{}: {ran:?}", broken.kind);
+        let output = cluster.install_unjudged(&broken.write(root, "old"));
+        assert_eq!(
+            output.code,
+            exit_code::OPERATION_FAILED,
+            "{}: {output:?}",
+            broken.kind
+        );
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(&cluster.footprint(node), before, "{}", broken.kind);
             assert_eq!(cluster.files(node, "old").len(), 2, "{}", broken.kind);
@@ -153,17 +174,15 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
 #[test]
 fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let cluster = Cluster::start(1, 2);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster.install(&plugins::good(&root, "late", "1.0.0")).code,
-        0
-    );
-    let ran = cluster.install(&plugins::broken_init_worker(&root, "late", "2.0.0"));
-    assert_eq!(ran.code, 3, "{ran:?}");
+    let root = cluster.temp();
+    cluster.install(&plugins::good(root, "late", "1.0.0")).ok();
+    let output = cluster.install(&plugins::broken_init_worker(root, "late", "2.0.0"));
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        format!("{}{}", ran.out, ran.err).contains("init_worker went wrong"),
-        "{ran:?}"
+        format!("{}{}", output.out, output.err).contains("init_worker went wrong"),
+        "{output:?}"
     );
+
     for node in cluster.nodes() {
         assert_eq!(cluster.loaded(&node, "late").as_deref(), Some("1.0.0"));
         let ready = format!("{}/status/ready", node["status"].as_str().unwrap());
@@ -176,38 +195,40 @@ fn a_failure_after_the_reload_rolls_the_upgrade_back() {
 #[test]
 fn an_install_survives_every_kill() {
     let cluster = Cluster::start(3, 3);
-    let root = cluster.temp().to_owned();
+    let root = cluster.temp();
     for (round, victim) in ["leader", "agent", "all members"].iter().enumerate() {
         let name = format!("tough{round}");
-        let path = plugins::good(&root, &name, "1.0.0");
+        let path = plugins::good(root, &name, "1.0.0");
         let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
-        let ran = cluster.kctl(&[
+        let output = cluster.kctl(&[
             "plugin",
             "install",
             path.to_str().unwrap(),
             "--all-nodes",
             "--detach",
         ]);
-        assert_eq!(ran.code, 0, "{ran:?}");
-        let id = ran.out.trim().to_owned();
+        assert_eq!(output.code, 0, "{output:?}");
+
+        let id = output.out.trim().to_owned();
         match *victim {
             "leader" => kill(&cluster.leader()["pid"]),
             "agent" => kill(&cluster.nodes()[0]["agent_pid"]),
             _ => cluster.members().iter().for_each(|m| kill(&m["pid"])),
         }
-        let view = cluster.wait_ended(&id);
-        assert_eq!(view["phase"], "Succeeded", "{victim}: {view:#}");
+        let operation = cluster.wait_ended(&id);
+        assert_eq!(operation["phase"], "Succeeded", "{victim}: {operation:#}");
         assert_eq!(
             cluster.loaded_on(&name),
             vec![Some("1.0.0".to_owned()); 3],
             "{victim}"
         );
+
         // The install needs one reload; a kill can cause a second one.
         for (node, before) in cluster.nodes().iter().zip(&before) {
-            let more = cluster.hups(node) - before;
+            let reloads = cluster.hups(node) - before;
             assert!(
-                (1..=2).contains(&more),
-                "{victim}: {more} HUPs on {}",
+                (1..=2).contains(&reloads),
+                "{victim}: {reloads} HUPs on {}",
                 node["id"]
             );
         }
@@ -217,31 +238,23 @@ fn an_install_survives_every_kill() {
 #[test]
 fn an_installed_plugin_can_be_used_on_a_route() {
     let cluster = Cluster::start(1, 1);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "marker", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "marker", "1.0.0"))
+        .ok();
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     let post = |path: &str, body| {
-        request(reqwest::Method::POST, &format!("{admin}{path}"), Some(body)).unwrap()
+        let url = format!("{admin}{path}");
+        let (status, _) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
+        status
     };
-    assert_eq!(
-        post(
-            "/services",
-            json!({"name": "s", "url": format!("{admin}/status")})
-        )
-        .0,
-        201
-    );
-    assert_eq!(
-        post("/services/s/routes", json!({"name": "r", "paths": ["/r"]})).0,
-        201
-    );
-    assert_eq!(post("/routes/r/plugins", json!({"name": "marker"})).0, 201);
-    assert_eq!(post("/routes/r/plugins", json!({"name": "absent"})).0, 400);
+    let service = json!({"name": "s", "url": format!("{admin}/status")});
+    assert_eq!(post("/services", service), 201);
+    let route = json!({"name": "r", "paths": ["/r"]});
+    assert_eq!(post("/services/s/routes", route), 201);
+
+    assert_eq!(post("/routes/r/plugins", json!({"name": "marker"})), 201);
+    assert_eq!(post("/routes/r/plugins", json!({"name": "absent"})), 400);
 }
 
 #[test]
@@ -252,40 +265,34 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     let Some(disk) = SmallFilesystem::mount(&lua_dir, "size=16m") else {
         return;
     };
+
+    // The mount hides the directories that the agent created when it started.
     for part in ["store", "luarocks", "path", "gen", "staging", "trash"] {
         std::fs::create_dir(lua_dir.join(part)).unwrap();
     }
     let ballast = disk.fill(2 << 20);
     let path = plugins::good(cluster.temp(), "probe", "1.0.0");
-    let before: Vec<_> = cluster
-        .nodes()
-        .iter()
-        .map(|n| cluster.footprint(n))
-        .collect();
-    let untouched = || {
-        for (node, before) in cluster.nodes().iter().zip(&before) {
-            assert_eq!(cluster.footprint(node), *before);
-            assert_eq!(
-                (cluster.hups(node), cluster.files(node, "probe")),
-                (0, vec![])
-            );
-        }
-    };
+    let before = footprints(&cluster);
 
+    // With a short deadline the install fails, and leaves nothing behind.
     let install = ["plugin", "install", path.to_str().unwrap(), "--all-nodes"];
-    let ran = cluster.kctl(&[&install[..], &["--node-deadline", "3s"]].concat());
-    assert_ne!(ran.code, 0, "{ran:?}");
-    let told = format!("{}{}", ran.out, ran.err);
-    assert!(told.contains("kong-2"), "{told}");
+    let output = cluster.kctl(&[&install[..], &["--node-deadline", "3s"]].concat());
+    assert_ne!(output.code, 0, "{output:?}");
+    let text = format!("{}{}", output.out, output.err);
+    assert!(text.contains("kong-2"), "{text}");
     assert!(
-        told.contains("bytes free, so nothing was changed; free some space"),
-        "{told}"
+        text.contains("bytes free, so nothing was changed; free some space"),
+        "{text}"
     );
-    untouched();
+    assert_eq!(footprints(&cluster), before);
+
+    for node in cluster.nodes() {
+        assert_eq!(cluster.hups(&node), 0);
+        assert!(cluster.files(&node, "probe").is_empty());
+    }
 
     // With a longer deadline the operation continues once there is room.
-    let ran = cluster.kctl(&[&install[..], &["--detach"]].concat());
-    assert_eq!(ran.code, 0, "{ran:?}");
+    cluster.kctl(&[&install[..], &["--detach"]].concat()).ok();
     let id = cluster.newest_operation()["id"]
         .as_str()
         .unwrap()
@@ -297,10 +304,15 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
             .any(|w| w["node"] == "kong-2" && w["reason"] == "DISK_FULL")
             .then_some(())
     });
-    assert!(
-        cluster.nodes().iter().all(|n| cluster.hups(n) == 0),
-        "no node may enable the plugin before all have its files"
-    );
+
+    for node in &cluster.nodes() {
+        assert_eq!(
+            cluster.hups(node),
+            0,
+            "no node may enable the plugin before all have its files"
+        );
+    }
+
     std::fs::remove_file(ballast).unwrap();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
     assert_eq!(

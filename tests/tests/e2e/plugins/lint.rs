@@ -9,6 +9,8 @@ use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins::{self, BROKEN, SCHEMA};
 use serde_json::Value;
 
+use crate::fixtures::exit_code;
+
 fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary())
         .args(args)
@@ -18,16 +20,25 @@ fn kctl(args: &[&str]) -> KctlOutput {
         .into()
 }
 
-fn lint(path: &Path, more: &[&str]) -> KctlOutput {
-    kctl(&[&["plugin", "lint", path.to_str().unwrap()], more].concat())
+fn lint(path: &Path, extra_args: &[&str]) -> KctlOutput {
+    kctl(&[&["plugin", "lint", path.to_str().unwrap()], extra_args].concat())
 }
 
-fn json(ran: &KctlOutput) -> Value {
-    serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"))
+fn json(output: &KctlOutput) -> Value {
+    serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"))
+}
+
+/// The rules of all findings in one plugin's report, in order.
+fn rule_names(report: &Value) -> Vec<&str> {
+    let findings = report["findings"].as_array().unwrap();
+    findings
+        .iter()
+        .map(|finding| finding["rule"].as_str().unwrap())
+        .collect()
 }
 
 /// Writes a plugin with this handler.
-fn with(root: &Path, name: &str, handler: &str) -> PathBuf {
+fn write_plugin(root: &Path, name: &str, handler: &str) -> PathBuf {
     plugins::write(root, name, name, Some(handler), Some(SCHEMA))
 }
 
@@ -40,6 +51,7 @@ fn a_good_plugin_passes_and_every_broken_one_fails() {
         good.out.starts_with("✔ lint  probe 1.0.0   0 errors"),
         "{good:?}"
     );
+
     for (kind, code) in [
         ("syntax error", "SYNTAX_ERROR"),
         ("no schema", "SCHEMA_MISSING"),
@@ -54,27 +66,25 @@ fn a_good_plugin_passes_and_every_broken_one_fails() {
             .find(|b| b.kind == kind)
             .unwrap()
             .write(temp.path(), "probe");
-        let ran = lint(&broken, &["-o", "json"]);
-        assert_eq!(ran.code, 1, "{kind}: {ran:?}");
-        let finding = &json(&ran)[0]["findings"][0];
-        assert_eq!(
-            (finding["rule"].as_str(), finding["severity"].as_str()),
-            (Some(code), Some("error")),
-            "{kind}"
-        );
+        let output = lint(&broken, &["-o", "json"]);
+        assert_eq!(output.code, exit_code::ERROR, "{kind}: {output:?}");
+
+        let finding = &json(&output)[0]["findings"][0];
+        assert_eq!(finding["rule"].as_str(), Some(code), "{kind}");
+        assert_eq!(finding["severity"].as_str(), Some("error"), "{kind}");
         assert!(!finding["help"].as_str().unwrap().is_empty());
-        let told = lint(&broken, &[]);
-        assert!(told.code == 1, "{told:?}");
-        assert!(told.out.starts_with('✖'), "{told:?}");
-        assert!(told.out.contains(code), "{told:?}");
-        assert!(told.err.is_empty(), "{told:?}");
+        let output = lint(&broken, &[]);
+        assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+        assert!(output.out.starts_with('✖'), "{output:?}");
+        assert!(output.out.contains(code), "{output:?}");
+        assert!(output.err.is_empty(), "{output:?}");
     }
 }
 
 #[test]
 fn all_output_formats_report_the_same_findings() {
     let temp = tempfile::tempdir().unwrap();
-    let path = with(
+    let path = write_plugin(
         temp.path(),
         "probe",
         "local H = {}\nfunction H:access() counter = 1 end\nreturn H)\n",
@@ -86,58 +96,67 @@ fn all_output_formats_report_the_same_findings() {
             .contains("kong/plugins/probe/handler.lua:3: '<eof>' expected near ')'"),
         "{human:?}"
     );
+
     let sarif = json(&lint(&path, &["-o", "sarif"]));
     assert_eq!(sarif["version"], "2.1.0");
     let run = &sarif["runs"][0];
     let result = &run["results"][0];
+    assert_eq!(result["ruleId"], "SYNTAX_ERROR");
+    assert_eq!(result["level"], "error");
+
+    let location = &result["locations"][0]["physicalLocation"];
     assert_eq!(
-        (&result["ruleId"], &result["level"]),
-        (&"SYNTAX_ERROR".into(), &"error".into())
-    );
-    let place = &result["locations"][0]["physicalLocation"];
-    assert_eq!(
-        place["artifactLocation"]["uri"],
+        location["artifactLocation"]["uri"],
         "kong/plugins/probe/handler.lua"
     );
-    assert_eq!(place["region"]["startLine"], 3);
+    assert_eq!(location["region"]["startLine"], 3);
+
     let rules = run["tool"]["driver"]["rules"].as_array().unwrap();
     assert!(rules.iter().any(|r| r["id"] == result["ruleId"]));
-    for (args, exit) in [
-        (&["-o", "yaml"][..], 1),
-        (&["-o", "jsonl"], 1),
-        (&["-o", "human"], 1),
-        (&["--kong", "nonsense"], 64),
-        (&["--policy", "NO_SUCH=error"], 64),
-        (&["--policy", "SYNTAX_ERROR=off"], 64),
+    for (args, exit_status) in [
+        (&["-o", "yaml"][..], exit_code::ERROR),
+        (&["-o", "jsonl"], exit_code::ERROR),
+        (&["-o", "human"], exit_code::ERROR),
+        (&["--kong", "nonsense"], exit_code::USAGE),
+        (&["--policy", "NO_SUCH=error"], exit_code::USAGE),
+        (&["--policy", "SYNTAX_ERROR=off"], exit_code::USAGE),
     ] {
-        assert_eq!(lint(&path, args).code, exit, "{args:?}");
+        assert_eq!(lint(&path, args).code, exit_status, "{args:?}");
     }
-    assert_eq!(kctl(&["version", "-o", "sarif"]).code, 64);
-    assert_eq!(lint(Path::new("/nonexistent/x"), &[]).code, 1);
+    assert_eq!(kctl(&["version", "-o", "sarif"]).code, exit_code::USAGE);
+    assert_eq!(
+        lint(Path::new("/nonexistent/x"), &[]).code,
+        exit_code::ERROR
+    );
 }
 
 #[test]
 fn the_kong_version_and_the_policy_change_the_findings() {
     let temp = tempfile::tempdir().unwrap();
-    let old = "local B = require 'kong.plugins.base_plugin'\nlocal H = B:extend()\nH.PRIORITY = 7001\nreturn H\n";
-    let path = with(temp.path(), "probe", old);
-    assert_eq!(lint(&path, &["--kong", "2.8"]).code, 0);
+    // Kong 3.0 removed the base plugin.
+    let old_handler = "local B = require 'kong.plugins.base_plugin'\nlocal H = B:extend()\nH.PRIORITY = 7001\nreturn H\n";
+    let path = write_plugin(temp.path(), "probe", old_handler);
+    lint(&path, &["--kong", "2.8"]).ok();
     let now = lint(&path, &["--kong", "3.x", "-o", "json"]);
-    assert_eq!(
-        (now.code, &json(&now)[0]["findings"][0]["rule"]),
-        (1, &"BASE_PLUGIN_GONE".into())
-    );
+    assert_eq!(now.code, exit_code::ERROR);
+    assert_eq!(json(&now)[0]["findings"][0]["rule"], "BASE_PLUGIN_GONE");
+
+    // A policy turns a warning into an error, or switches it off.
     let shell =
         "return { PRIORITY = 7001, VERSION = '1.0.0', access = function() os.execute('id') end }\n";
-    let path = with(temp.path(), "shell", shell);
-    let warned = lint(&path, &[]);
-    assert!(warned.code == 0, "{warned:?}");
-    assert!(warned.out.contains("warning"), "{warned:?}");
-    assert!(warned.out.contains("RUNS_COMMANDS"), "{warned:?}");
-    assert_eq!(lint(&path, &["--policy", "RUNS_COMMANDS=error"]).code, 1);
-    let off = lint(&path, &["--policy", "RUNS_COMMANDS=off"]);
-    assert!(off.code == 0, "{off:?}");
-    assert!(!off.out.contains("RUNS_COMMANDS"), "{off:?}");
+    let path = write_plugin(temp.path(), "shell", shell);
+    let output = lint(&path, &[]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("warning"), "{output:?}");
+    assert!(output.out.contains("RUNS_COMMANDS"), "{output:?}");
+    assert_eq!(
+        lint(&path, &["--policy", "RUNS_COMMANDS=error"]).code,
+        exit_code::ERROR
+    );
+
+    let output = lint(&path, &["--policy", "RUNS_COMMANDS=off"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(!output.out.contains("RUNS_COMMANDS"), "{output:?}");
 }
 
 #[test]
@@ -151,26 +170,26 @@ fn all_plugins_of_a_repository_are_checked() {
         std::fs::write(lua.join("handler.lua"), handler).unwrap();
         std::fs::write(lua.join("schema.lua"), SCHEMA.replace("NAME", name)).unwrap();
     }
-    let ran = lint(&repo, &["-o", "json"]);
-    let reports = json(&ran);
+
+    let output = lint(&repo, &["-o", "json"]);
+    let reports = json(&output);
     let errors: Vec<_> = reports
         .as_array()
         .unwrap()
         .iter()
         .map(|r| (r["plugin"].as_str(), r["errors"].as_u64()))
         .collect();
-    assert_eq!(
-        (ran.code, errors),
-        (1, vec![(Some("one"), Some(0)), (Some("two"), Some(1))])
-    );
-    assert_eq!(lint(&repo, &["--name", "one"]).code, 0);
-    let packed = kctl(&["plugin", "pack", repo.to_str().unwrap()]);
-    assert!(packed.code == 1, "{packed:?}");
-    assert!(packed.err.contains("MULTIPLE_PLUGINS"), "{packed:?}");
-    assert!(packed.err.contains("\"one\", \"two\""), "{packed:?}");
+    assert_eq!(output.code, exit_code::ERROR);
+    assert_eq!(errors, vec![(Some("one"), Some(0)), (Some("two"), Some(1))]);
+
+    lint(&repo, &["--name", "one"]).ok();
+    let output = kctl(&["plugin", "pack", repo.to_str().unwrap()]);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("MULTIPLE_PLUGINS"), "{output:?}");
+    assert!(output.err.contains("\"one\", \"two\""), "{output:?}");
     assert_eq!(
         kctl(&["plugin", "pack", repo.to_str().unwrap(), "--name", "two"]).code,
-        1
+        exit_code::ERROR
     );
 }
 
@@ -179,39 +198,35 @@ fn a_generated_plugin_has_no_warnings() {
     let temp = tempfile::tempdir().unwrap();
     for name in ["fresh-start", "Odd_Name2", "1st", "test"] {
         let root = temp.path().join(name);
-        let made = kctl(&["plugin", "new", name, "--directory", root.to_str().unwrap()]);
-        assert_eq!(made.code, 0, "{made:?}");
-        let ran = lint(&root, &["-o", "json"]);
-        let report = &json(&ran)[0];
-        assert_eq!(
-            (&report["plugin"], &report["version"]),
-            (&name.into(), &"0.1.0".into())
-        );
-        assert_eq!(
-            (ran.code, &report["warnings"]),
-            (0, &0.into()),
-            "{name}: {report}"
-        );
+        kctl(&["plugin", "new", name, "--directory", root.to_str().unwrap()]).ok();
+        let output = lint(&root, &["-o", "json"]);
+        let report = &json(&output)[0];
+        assert_eq!(report["plugin"], name);
+        assert_eq!(report["version"], "0.1.0");
+        assert_eq!(output.code, 0, "{name}: {report}");
+        assert_eq!(report["warnings"], 0, "{name}: {report}");
     }
 }
 
 #[test]
 fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
     let temp = tempfile::tempdir().unwrap();
-    let root = with(
+    let root = write_plugin(
         temp.path(),
         "redirect",
         "return { PRIORITY = 7001, VERSION = '1.0.0' }",
     );
     for (kong, code) in [("3.4", 0), ("2.8", 0), ("3.9", 1)] {
-        let ran = lint(&root, &["--kong", kong]);
+        let output = lint(&root, &["--kong", kong]);
+        assert_eq!(output.code, code, "{kong}: {output:?}");
         assert_eq!(
-            (ran.code, ran.out.contains("PLUGIN_BUNDLED")),
-            (code, code == 1),
-            "{kong}: {ran:?}"
+            output.out.contains("PLUGIN_BUNDLED"),
+            code == 1,
+            "{kong}: {output:?}"
         );
+
         let file = temp.path().join("x.rock");
-        let packed = [
+        let pack_args = [
             "plugin",
             "pack",
             root.to_str().unwrap(),
@@ -220,17 +235,18 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
             "--file",
             file.to_str().unwrap(),
         ];
-        assert_eq!(kctl(&packed).code, code, "{kong}");
+        assert_eq!(kctl(&pack_args).code, code, "{kong}");
     }
-    let made = kctl(&[
+
+    let output = kctl(&[
         "plugin",
         "new",
         "redirect",
         "--directory",
         temp.path().join("new").to_str().unwrap(),
     ]);
-    assert!(made.code == 1, "{made:?}");
-    assert!(made.err.contains("PLUGIN_BUNDLED"), "{made:?}");
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("PLUGIN_BUNDLED"), "{output:?}");
 }
 
 #[test]
@@ -277,11 +293,11 @@ fn a_plugin_cannot_hang_or_crash_the_linter() {
             "SYNTAX_ERROR",
         ),
     ] {
-        let path = with(temp.path(), name, handler);
-        let ran = lint(&path, &["-o", "json"]);
-        let report = &json(&ran)[0];
+        let path = write_plugin(temp.path(), name, handler);
+        let output = lint(&path, &["-o", "json"]);
+        let report = &json(&output)[0];
         let finding = &report["findings"][0];
-        assert_eq!(ran.code, 1, "{name}: {ran:?}");
+        assert_eq!(output.code, exit_code::ERROR, "{name}: {output:?}");
         assert!(
             finding["rule"].as_str().unwrap().starts_with(code),
             "{name}: {report:#}"
@@ -301,7 +317,7 @@ fn modules_beside_a_plugin_cause_no_errors() {
     let temp = tempfile::tempdir().unwrap();
     let handler = "require 'resty.http' require 'acme.util' require 'kong.acme.more' \
                    return { PRIORITY = 1, VERSION = '1.0.0' }";
-    let plugin = with(temp.path(), "probe", handler);
+    let plugin = write_plugin(temp.path(), "probe", handler);
     let root = plugin.as_path();
     let write = |path: &str, text: &str| {
         let path = root.join(path);
@@ -312,19 +328,16 @@ fn modules_beside_a_plugin_cause_no_errors() {
     write("acme/util.lua", "require 'resty.absent' return {}");
     write("kong/acme/more.lua", "return {}");
     write("kong/plugins/key-auth/more.lua", "return {}");
-    let ran = lint(root, &["-o", "json"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let report = &json(&ran)[0];
+    let output = lint(root, &["-o", "json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+
+    let report = &json(&output)[0];
     assert_eq!(report["verdict"], "loads with needs", "{report}");
     assert_eq!(report["needs"], serde_json::json!(["resty.absent"]));
-    let rules: Vec<_> = report["findings"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|f| f["rule"].as_str().unwrap())
-        .collect();
+    let rules = rule_names(report);
     assert!(rules.contains(&"MODULE_KONGS_OWN"), "{rules:?}");
     assert!(rules.contains(&"DEPENDENCY"), "{rules:?}");
+
     // With `--allow-shadow` the plugin's copy is loaded instead of Kong's module.
     let meant = lint(root, &["--allow-shadow", "-o", "json"]);
     assert_eq!(
@@ -342,34 +355,26 @@ fn modules_beside_a_plugin_cause_no_errors() {
 #[test]
 fn an_invalid_rockspec_does_not_hide_errors_of_the_plugin() {
     let temp = tempfile::tempdir().unwrap();
-    let root = with(
+    let root = write_plugin(
         temp.path(),
         "probe",
         "return { PRIORITY = 'high', VERSION = '1.0.0' }",
     );
     let spec = "package = 'kong-plugin-probe' version = '1.0.0-1' source = { url = 'git://x' } build = { type = 'make' }";
     std::fs::write(root.join("kong-plugin-probe-1.0.0-1.rockspec"), spec).unwrap();
-    let ran = lint(&root, &["-o", "json"]);
-    let report = &json(&ran)[0];
-    let rules: Vec<_> = report["findings"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|f| f["rule"].as_str().unwrap())
-        .collect();
+    let output = lint(&root, &["-o", "json"]);
+    let report = &json(&output)[0];
+    let rules = rule_names(report);
     assert_eq!(
         &rules[..2],
         ["ROCKSPEC_BUILD_TYPE", "PRIORITY_INVALID"],
         "{report}"
     );
-    assert_eq!(
-        (ran.code, &report["verdict"], &report["errors"]),
-        (1, &"refused".into(), &2.into())
-    );
-    assert_eq!(
-        (&report["plugin"], &report["digest"]),
-        (&"probe".into(), &"".into())
-    );
+    assert_eq!(output.code, exit_code::ERROR);
+    assert_eq!(report["verdict"], "refused");
+    assert_eq!(report["errors"], 2);
+    assert_eq!(report["plugin"], "probe");
+    assert_eq!(report["digest"], "");
 }
 
 #[test]
@@ -420,31 +425,35 @@ fn rockspecs_run_without_side_effects() {
         )
         .unwrap();
         std::fs::write(root.join("src/s.lua"), SCHEMA.replace("NAME", "probe")).unwrap();
-        let source = if code == Some("ROCKSPEC_INVALID") && case == "bytecode" {
+
+        // Lua recognizes bytecode only at the start of a file.
+        let source = if case == "bytecode" {
             source
         } else {
             format!("{head}{source}")
         };
         std::fs::write(root.join("kong-plugin-probe-1.0.0-1.rockspec"), source).unwrap();
-        let ran = lint(&root, &["-o", "json"]);
-        let report = &json(&ran)[0];
+        let output = lint(&root, &["-o", "json"]);
+        let report = &json(&output)[0];
         match code {
             None => {
+                assert_eq!(output.code, 0, "{case}: {report:#}");
                 assert_eq!(
-                    (ran.code, report["plugin"].as_str()),
-                    (0, Some("probe")),
-                    "{case}: {report:#}"
-                )
-            }
-            Some(code) => {
-                assert_eq!(
-                    (ran.code, report["findings"][0]["rule"].as_str()),
-                    (1, Some(code)),
+                    report["plugin"].as_str(),
+                    Some("probe"),
                     "{case}: {report:#}"
                 );
-                let packed = kctl(&["plugin", "pack", root.to_str().unwrap()]);
-                assert!(packed.code == 1, "{case}: {packed:?}");
-                assert!(packed.err.contains(code), "{case}: {packed:?}");
+            }
+            Some(code) => {
+                assert_eq!(output.code, exit_code::ERROR, "{case}: {report:#}");
+                assert_eq!(
+                    report["findings"][0]["rule"].as_str(),
+                    Some(code),
+                    "{case}: {report:#}"
+                );
+                let output = kctl(&["plugin", "pack", root.to_str().unwrap()]);
+                assert_eq!(output.code, exit_code::ERROR, "{case}: {output:?}");
+                assert!(output.err.contains(code), "{case}: {output:?}");
             }
         }
     }
@@ -453,18 +462,19 @@ fn rockspecs_run_without_side_effects() {
 #[test]
 fn an_install_with_lint_errors_changes_nothing() {
     let cluster = Cluster::start(1, 1);
-    let root = cluster.temp().to_owned();
+    let root = cluster.temp();
     let broken = BROKEN
         .iter()
         .find(|b| b.kind == "syntax error")
         .unwrap()
-        .write(&root, "probe");
+        .write(root, "probe");
     let started = Instant::now();
-    let ran = cluster.install(&broken);
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.err.contains("SYNTAX_ERROR"), "{ran:?}");
-    assert!(ran.err.contains("handler.lua:"), "{ran:?}");
-    assert!(ran.err.contains("--no-lint"), "{ran:?}");
+    let output = cluster.install(&broken);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.err.contains("SYNTAX_ERROR"), "{output:?}");
+    assert!(output.err.contains("handler.lua:"), "{output:?}");
+    assert!(output.err.contains("--no-lint"), "{output:?}");
+
     eprintln!("rejected after {:?}", started.elapsed());
     assert_eq!(
         cluster
@@ -473,11 +483,14 @@ fn an_install_with_lint_errors_changes_nothing() {
             .map(Vec::len),
         Some(0)
     );
+
+    // Without the linter, the plugin reaches the node and fails there.
     let unjudged = cluster.install_unjudged(&broken);
-    assert_eq!(unjudged.code, 3, "{unjudged:?}");
-    let good = plugins::good(&root, "probe", "1.0.0");
-    let ran = cluster.install(&good);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(unjudged.code, exit_code::OPERATION_FAILED, "{unjudged:?}");
+    let good = plugins::good(root, "probe", "1.0.0");
+    let output = cluster.install(&good);
+    assert_eq!(output.code, 0, "{output:?}");
+
     let digest = load(&good, &LoadOptions::default(), &NoEvaluator)
         .unwrap()
         .digest()
@@ -487,7 +500,7 @@ fn an_install_with_lint_errors_changes_nothing() {
         &digest,
         "✔ lint       0 errors, 1 warning (PRIORITY 801",
     ] {
-        assert!(ran.err.contains(line), "{line}: {ran:?}");
+        assert!(output.err.contains(line), "{line}: {output:?}");
     }
 }
 
@@ -507,11 +520,15 @@ fn conflicting_modules_of_a_repository_are_reported() {
         std::fs::create_dir_all(&lua).unwrap();
         std::fs::write(lua.join("both.lua"), text).unwrap();
     }
-    let ran = lint(&temp.path().join("repository"), &["-o", "json"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    for (at, other) in [(0, "two"), (1, "one")] {
-        let found = json(&ran)[at]["findings"].as_array().unwrap().clone();
-        let clash = found.iter().find(|f| f["rule"] == "MODULE_CLASH").unwrap();
+
+    let output = lint(&temp.path().join("repository"), &["-o", "json"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    for (index, other) in [(0, "two"), (1, "one")] {
+        let findings = json(&output)[index]["findings"].as_array().unwrap().clone();
+        let clash = findings
+            .iter()
+            .find(|f| f["rule"] == "MODULE_CLASH")
+            .unwrap();
         assert!(
             clash["message"]
                 .as_str()
@@ -520,6 +537,8 @@ fn conflicting_modules_of_a_repository_are_reported() {
             "{clash}"
         );
     }
+
+    // Equal copies do not conflict.
     std::fs::write(
         temp.path().join("repository/two/resty/both.lua"),
         "return 1",

@@ -1,4 +1,5 @@
-//! Releases in the cluster as sources: `kctl plugin promote`, `pull` and `diff`. Second instances are in a module.
+//! Commands that use a release in the cluster as their source: `kctl plugin promote` (to another
+//! group), `pull` and `diff`.
 
 mod instances;
 
@@ -14,19 +15,22 @@ use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
+
 /// Runs kctl in the test's directory.
-fn run(cluster: &Cluster, words: &str) -> KctlOutput {
-    let words: Vec<&str> = words.split_whitespace().collect();
+fn run(cluster: &Cluster, command_line: &str) -> KctlOutput {
+    let command_line: Vec<&str> = command_line.split_whitespace().collect();
     cluster
-        .command(&words)
+        .command(&command_line)
         .current_dir(cluster.temp())
         .output()
         .unwrap()
         .into()
 }
 
-fn run_json(cluster: &Cluster, words: &str) -> Value {
-    serde_json::from_str(&run(cluster, &format!("{words} -o json")).ok()).unwrap()
+fn run_json(cluster: &Cluster, command_line: &str) -> Value {
+    serde_json::from_str(&run(cluster, &format!("{command_line} -o json")).ok()).unwrap()
 }
 
 fn write(root: &Path, path: &str, text: &str) {
@@ -36,12 +40,12 @@ fn write(root: &Path, path: &str, text: &str) {
 }
 
 /// The only node of the group prod. It has no database.
-struct Prod {
+struct ProdNode {
     node: Value,
     _agent: Daemon,
 }
 
-impl Prod {
+impl ProdNode {
     fn join(cluster: &Cluster) -> Self {
         let (home, agent) = new_node_in(cluster, "prod-1", "prod");
         let node = json!({"kong": cluster.nodes()[0]["kong"], "conf": home.join("kong.conf"), "prefix": home.join("prefix")});
@@ -74,7 +78,7 @@ impl Prod {
     }
 }
 
-impl Drop for Prod {
+impl Drop for ProdNode {
     fn drop(&mut self) {
         stop_kong(&self.node);
     }
@@ -86,7 +90,7 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
         return;
     }
     let cluster = Cluster::start(1, 1);
-    let prod = Prod::join(&cluster);
+    let prod = ProdNode::join(&cluster);
     let servers = || go::processes(cluster.dir.join("nodes/prod-1"), go::NAME);
     cluster
         .install(&go::build(cluster.temp(), "1.0.0", Mode::Good))
@@ -100,7 +104,8 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
     let digest = |group| {
         run_json(&cluster, &format!("plugin get my-auth --group {group}"))["digest"].clone()
     };
-    assert_eq!((digest("prod"), servers().len()), (digest("default"), 1));
+    assert_eq!(digest("prod"), digest("default"));
+    assert_eq!(servers().len(), 1);
 
     run(&cluster, "plugin remove my-auth --group prod --yes").ok();
     assert!(servers().is_empty());
@@ -115,14 +120,15 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
 fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     const PROMOTE: &str = "plugin promote x --from default --group prod";
     let cluster = Cluster::start(1, 1);
-    let prod = Prod::join(&cluster);
-    let run = |words: &str| run(&cluster, words);
+    let prod = ProdNode::join(&cluster);
+    let run = |command_line: &str| run(&cluster, command_line);
     let digest = |group: &str| {
         run_json(&cluster, &format!("plugin get x --group {group}"))["digest"].clone()
     };
-    let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"x_cache 1m\"\n");
+    let declaration = Some("[nginx]\nnginx_http_lua_shared_dict = \"x_cache 1m\"\n");
+
     for version in ["1.0.0", "2.0.0"] {
-        plugins::needs_dict(cluster.temp(), "x", version, "x_cache", dict);
+        plugins::needs_dict(cluster.temp(), "x", version, "x_cache", declaration);
     }
     write(
         cluster.temp(),
@@ -134,65 +140,63 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     run("group set prod --signed-by kctl.pub").ok();
     run(PROMOTE).fails_with("PLUGIN_NOT_INSTALLED");
 
-    // The signature can be added without the sources, and the nginx settings and the consent to shadow follow.
+    // The target group needs a signature, which can be made from the pulled release. The nginx
+    // settings and `--allow-shadow` are promoted with the release.
     run("plugin install x-1.0.0 --all-nodes --set-nginx --allow-shadow").ok();
     run("plugin promote x --from default --all-nodes").fails_with("both the source and the target");
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
-    assert!(
-        run("plugin pull x --file x.rock")
-            .ok()
-            .contains("--allow-shadow")
-    );
+    assert_contains(&run("plugin pull x --file x.rock").ok(), "--allow-shadow");
+
     run("plugin sign x.rock --key kctl.key --allow-shadow").ok();
     run(&format!("{PROMOTE} --signature x.rock.minisig --dry-run")).ok();
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
     run(&format!("{PROMOTE} --signature x.rock.minisig")).ok();
     assert_eq!(digest("prod"), digest("default"));
-    assert!(
-        fs::read_to_string(text(&prod.node, "conf"))
-            .unwrap()
-            .contains("x_cache 1m")
+    assert_contains(
+        &fs::read_to_string(text(&prod.node, "conf")).unwrap(),
+        "x_cache 1m",
     );
-    assert!(run(PROMOTE).ok().contains("nothing to do"));
+    assert_contains(&run(PROMOTE).ok(), "nothing to do");
 
-    // Neither a running nor a failed rollout gets further.
+    // A release whose rollout still runs, or was aborted, is not promoted.
     run("plugin sign x-2.0.0 --key kctl.key").ok();
     let id = run("plugin install x-2.0.0 --all-nodes --bake 1h --detach").ok();
     run(PROMOTE).fails_with("PLUGIN_BUSY");
     run(&format!("operation abort {id}"));
     cluster.wait_ended(id.trim());
-    let old = run(PROMOTE);
+    let output = run(PROMOTE);
     assert!(
-        old.err.contains("x 2.0.0 in default ended as Aborted"),
-        "{old:?}"
+        output.err.contains("x 2.0.0 in default ended as Aborted"),
+        "{output:?}"
     );
-    assert!(old.out.contains("nothing to do"), "{old:?}");
+    assert!(output.out.contains("nothing to do"), "{output:?}");
     run("plugin promote x@2.0.0 --from default --group prod").fails_with("runs x 1.0.0, not 2.0.0");
 
+    // The target's pin applies, and the caller needs rights for the target group.
     run("plugin install x-2.0.0 --all-nodes").ok();
     run("plugin pin x --group prod").ok();
     run(PROMOTE).fails_with("PLUGIN_PINNED");
     run("plugin unpin x --group prod").ok();
-    let as_operator_of = |group: &str| {
-        let created = run_json(
+    let promote_as_operator_of = |group: &str| {
+        let token = run_json(
             &cluster,
             &format!("auth token create --role operator --group {group}"),
         );
         let mut kctl = cluster.command(&PROMOTE.split(' ').collect::<Vec<_>>());
         KctlOutput::from(
-            kctl.env("KCTL_TOKEN", text(&created, "token"))
+            kctl.env("KCTL_TOKEN", text(&token, "token"))
                 .output()
                 .unwrap(),
         )
     };
-    as_operator_of("default").fails_with("GROUP_NOT_ALLOWED");
-    assert!(
-        as_operator_of("prod")
-            .ok()
-            .contains("x 2.0.0 is loaded on 1/1")
+    promote_as_operator_of("default").fails_with("GROUP_NOT_ALLOWED");
+    assert_contains(
+        &promote_as_operator_of("prod").ok(),
+        "x 2.0.0 is loaded on 1/1",
     );
     assert_eq!(digest("prod"), digest("default"));
 
+    // A promotion to an older version needs consent.
     run("plugin undo x --all-nodes --yes").ok();
     run(PROMOTE).fails_with("DOWNGRADE");
     run(&format!("{PROMOTE} --allow-downgrade --dry-run")).ok();
@@ -201,8 +205,8 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
 #[test]
 fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     let cluster = Cluster::start(1, 1);
-    let run = |words: &str| run(&cluster, words);
-    let source = |version: &str, fields: &str, more: &[(&str, &str)]| {
+    let run = |command_line: &str| run(&cluster, command_line);
+    let write_release = |version: &str, fields: &str, extra_files: &[(&str, &str)]| {
         let root = plugins::with_code(
             cluster.temp(),
             "x",
@@ -213,17 +217,17 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
             "return {{ name = 'x', fields = {{ {{ config = {{ type = 'record', fields = {{ {fields} }} }} }} }} }}"
         );
         write(&root, "acme/lib.lua", "return {}");
-        for (path, text) in [("schema.lua", schema.as_str())].iter().chain(more) {
+        for (path, text) in [("schema.lua", schema.as_str())].iter().chain(extra_files) {
             write(&root, &format!("kong/plugins/x/{path}"), text);
         }
     };
-    source(
+    write_release(
         "1.0.0",
         "{ gone = { type = 'string' } }, { same = { type = 'boolean' } }, { ttl = { type = 'integer', default = 5 } },
          { hosts = { type = 'array', elements = { type = 'string' } } }",
         &[("a.test.lua", "return 1"), ("data/words.txt", "a\n"), ("logo.bin", "\0a")],
     );
-    source(
+    write_release(
         "2.0.0",
         "{ same = { type = 'boolean', required = false } }, { ttl = { type = 'number', default = 0.5, required = true } },
          { hosts = { type = 'array', elements = { type = 'record', fields = { { port = { type = 'integer' } } } } } }",
@@ -234,18 +238,24 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     run("plugin install x-1.0.0 --all-nodes --as-version 1.0.0-rc.1").ok();
     let digest = run_json(&cluster, "plugin get x")["digest"].clone();
 
+    // The diff names the changed files and schema fields, as text and as JSON.
     run("plugin diff x x-1.0.0 --exit-code").ok();
-    assert_eq!(run("plugin diff x x-2.0.0 --exit-code").code, 2);
-    let shown = run("plugin diff x x-2.0.0").ok();
+    assert_eq!(
+        run("plugin diff x x-2.0.0 --exit-code").code,
+        exit_code::FINDINGS
+    );
+
+    let diff_text = run("plugin diff x x-2.0.0").ok();
     for part in [
         "+return 2\n",
         "Binary files",
         "type: \"integer\" → \"number\", required: false → true, default: 5 → 0.5",
     ] {
-        assert!(shown.contains(part), "{part}: {shown}");
+        assert!(diff_text.contains(part), "{part}: {diff_text}");
     }
+
     let diff = run_json(&cluster, "plugin diff x x-2.0.0");
-    let listed = |key: &str| -> String {
+    let summarize_changes = |key: &str| -> String {
         let changes = diff[key].as_array().unwrap().iter();
         changes
             .map(|c| {
@@ -258,33 +268,31 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
             .collect()
     };
     assert_eq!(
-        listed("files"),
+        summarize_changes("files"),
         "removed a.test.lua; changed handler.lua; changed logo.bin; added new.lua; changed schema.lua; "
     );
     assert_eq!(
-        listed("fields"),
+        summarize_changes("fields"),
         "removed config.gone; changed config.hosts[]; added config.hosts[].port; changed config.ttl; "
     );
+
     write(
         cluster.temp(),
         "x-2.0.0/kong/plugins/x/schema.lua",
         "error('no')",
     );
-    assert!(
-        run("plugin diff x x-2.0.0")
-            .ok()
-            .contains("cannot compare fields")
-    );
+    assert_contains(&run("plugin diff x x-2.0.0").ok(), "cannot compare fields");
     plugins::good(cluster.temp(), "y", "1.0.0");
     run("plugin diff x y-1.0.0").fails_with("NAME_MISMATCH");
 
+    // A removed release can still be pulled by version, with the same digest and signature.
     run("plugin remove x --all-nodes --yes").ok();
     run("plugin pull x").fails_with("PLUGIN_NOT_INSTALLED");
     run("plugin pull x@3").fails_with("it has 1.0.0-rc.1");
-    let pulled = run_json(&cluster, "plugin pull x@1.0.0-rc.1");
-    let rock = text(&pulled, "file");
+    let report = run_json(&cluster, "plugin pull x@1.0.0-rc.1");
+    let rock = text(&report, "file");
     assert_eq!(
-        pulled["install_options"],
+        report["install_options"],
         json!(["--as-version 1.0.0-rc.1"])
     );
     assert_eq!(

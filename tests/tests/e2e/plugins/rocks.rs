@@ -1,4 +1,7 @@
-//! Plugins by name: rocks servers, dependencies, locks and bundles.
+//! Plugins that are installed by name from LuaRocks servers, with their dependencies.
+//!
+//! Most tests need no cluster: they publish rocks to a directory in a [`Home`], run
+//! `kctl plugin pack`, and check which versions ended up in the release.
 
 mod cluster;
 mod dependencies;
@@ -20,24 +23,28 @@ use tempfile::TempDir;
 
 /// A user's home and working directory, without a cluster. Its configuration names the server in the directory `server`.
 /// Its proxy serves the directory `public` for all other hosts, so `http://luarocks.org` is that directory.
-struct Home(TempDir, WebServer);
+struct Home {
+    directory: TempDir,
+    proxy: WebServer,
+}
 
 impl Home {
-    fn with(rocks: &[TestRock]) -> Self {
+    fn with_rocks(rocks: &[TestRock]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let proxy = WebServer::start(&directory.path().join("public"), None);
-        let home = Self(directory, proxy);
+        let home = Self { directory, proxy };
         home.configure("servers = ['server']");
-        rocks
-            .iter()
-            .for_each(|rock| drop(rock.publish(&home.path("server"))));
+        for rock in rocks {
+            rock.publish(&home.path("server"));
+        }
         home
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.directory.path().join(name)
     }
 
+    /// Replaces the `[rocks]` section of kctl's configuration.
     fn configure(&self, rocks: &str) {
         std::fs::write(self.path("config.toml"), format!("[rocks]\n{rocks}\n")).unwrap();
     }
@@ -47,13 +54,13 @@ impl Home {
         let mut command = Command::new(program.as_ref());
         command
             .args(line.split_whitespace())
-            .current_dir(self.0.path())
+            .current_dir(self.directory.path())
             .env_clear();
         command
-            .env("HOME", self.0.path())
+            .env("HOME", self.directory.path())
             .env("KCTL_CONFIG", self.path("config.toml"));
         command
-            .env("all_proxy", &self.1.url)
+            .env("all_proxy", &self.proxy.url)
             .env("no_proxy", "127.0.0.1");
         command
             .env("PATH", std::env::var_os("PATH").unwrap())
@@ -62,38 +69,34 @@ impl Home {
             .into()
     }
 
-    fn plugin(&self, line: &str) -> KctlOutput {
+    /// Runs `kctl plugin` with these arguments.
+    fn kctl_plugin(&self, line: &str) -> KctlOutput {
         self.run(kctl_binary(), &format!("plugin {line}"))
     }
 
-    /// Packs a plugin. Returns its version, and the version that each test library in the release states.
+    /// Packs a plugin. Returns its version and those of its libraries, as in [`GUARD_VERSIONS`].
     #[track_caller]
-    fn packed(&self, line: &str) -> String {
+    fn packed_versions(&self, line: &str) -> String {
         let json = self
-            .plugin(&format!("pack {line} --file packed.rock -o json"))
+            .kctl_plugin(&format!("pack {line} --file packed.rock -o json"))
             .ok();
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
 
         let rock = RockContents::read(&self.path("packed.rock"), &NoEvaluator).unwrap();
-        let libraries = rock
-            .modules
-            .iter()
-            .filter(|(path, _)| !path.starts_with("kong/"))
-            .map(|(path, text)| {
-                format!(
-                    ", {} {}",
-                    path.trim_end_matches(".lua"),
-                    String::from_utf8_lossy(text).split('"').nth(1).unwrap()
-                )
-            });
-        format!(
-            "{}{}",
-            json["version"].as_str().unwrap(),
-            libraries.collect::<String>()
-        )
+        let mut versions = json["version"].as_str().unwrap().to_owned();
+        for (path, text) in &rock.modules {
+            if !path.starts_with("kong/") {
+                // The first string in a test library is its version.
+                let source = String::from_utf8_lossy(text);
+                let version = source.split('"').nth(1).unwrap();
+                versions += &format!(", {} {version}", path.trim_end_matches(".lua"));
+            }
+        }
+        versions
     }
 
-    fn has(&self, program: &str) -> bool {
+    /// Whether the program is installed. If not, the test is marked as skipped.
+    fn has_program(&self, program: &str) -> bool {
         let is_there = Command::new(program).arg("--version").output().is_ok();
         if !is_there {
             kctl_tests::skip(format!("there is no {program}"));
@@ -103,7 +106,7 @@ impl Home {
 }
 
 /// The plugin `guard`, which needs `middle`, which needs `bottom`.
-fn chain() -> Vec<TestRock> {
+fn guard_with_libraries() -> Vec<TestRock> {
     vec![
         TestRock::plugin(
             "guard",
@@ -116,14 +119,14 @@ fn chain() -> Vec<TestRock> {
     ]
 }
 
-const CHAIN: &str = "1.0.0, bottom 0.3-1, middle 2.1-1";
+/// What [`Home::packed_versions`] returns for [`guard_with_libraries`].
+const GUARD_VERSIONS: &str = "1.0.0, bottom 0.3-1, middle 2.1-1";
 
 /// Checks that a command failed, and that its error has all of these words.
 #[track_caller]
-fn refused(ran: &KctlOutput, words: &[&str]) {
-    assert!(ran.code != 0, "{words:?}: {ran:?}");
-    assert!(
-        words.iter().all(|word| ran.err.contains(word)),
-        "{words:?}: {ran:?}"
-    );
+fn assert_fails_with(output: &KctlOutput, expected_parts: &[&str]) {
+    assert_ne!(output.code, 0, "{expected_parts:?}: {output:?}");
+    for part in expected_parts {
+        assert!(output.err.contains(part), "{part}: {output:?}");
+    }
 }

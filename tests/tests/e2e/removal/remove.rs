@@ -1,10 +1,16 @@
 //! `kctl plugin remove`: the order of its three steps, and the reasons why it waits.
+//!
+//! 1. `detach` deletes the plugin's entities, which are its configurations in Kong.
+//! 2. `disable` drops the plugin from every node's kong.conf.
+//! 3. `purge` deletes its files.
 
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::process::{hold, signal};
 use kctl_tests::shapes::stop_kong;
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
+
+use crate::fixtures::exit_code;
 
 /// Enables `plugin` on a route, through the Admin API of the first node. Returns the entity's id.
 fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
@@ -22,7 +28,7 @@ fn use_on_route(cluster: &Cluster, plugin: &str) -> String {
     entity["id"].as_str().unwrap().to_owned()
 }
 
-fn references(cluster: &Cluster, plugin: &str) -> usize {
+fn count_entities(cluster: &Cluster, plugin: &str) -> usize {
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     let (_, list) = get(&format!("{admin}/plugins")).unwrap();
     list["data"]
@@ -30,8 +36,8 @@ fn references(cluster: &Cluster, plugin: &str) -> usize {
         .map_or(0, |d| d.iter().filter(|p| p["name"] == plugin).count())
 }
 
-fn detached_remove(cluster: &Cluster, plugin: &str) -> String {
-    let ran = cluster.kctl(&[
+fn start_removal(cluster: &Cluster, plugin: &str) -> String {
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         plugin,
@@ -39,86 +45,85 @@ fn detached_remove(cluster: &Cluster, plugin: &str) -> String {
         "--yes",
         "--detach",
     ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.out.trim().to_owned()
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out.trim().to_owned()
 }
 
 #[test]
 fn the_steps_of_a_removal_run_in_order() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
-    let id = detached_remove(&cluster, "golden");
+    let id = start_removal(&cluster, "golden");
+
     // Check all the time that nothing of a later step shows before the earlier step is complete.
-    let view = until("the removal to end", || {
+    let operation = until("the removal to end", || {
         let nodes = cluster.nodes();
+
         // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
         let some_files_gone = nodes.iter().any(|n| cluster.files(n, "golden").is_empty());
-        let some_directive = nodes
+        let some_node_dropped_it = nodes
             .iter()
             .any(|n| !cluster.directive(n).contains("golden"));
-        let all_directives = nodes
+        let all_nodes_dropped_it = nodes
             .iter()
             .all(|n| !cluster.directive(n).contains("golden"));
-        if some_directive {
+        if some_node_dropped_it {
             assert_eq!(
-                references(&cluster, "golden"),
+                count_entities(&cluster, "golden"),
                 0,
                 "a node dropped the plugin while it had an entity"
             );
         }
         assert!(
-            !some_files_gone || all_directives,
+            !some_files_gone || all_nodes_dropped_it,
             "files were deleted while a node listed the plugin"
         );
-        let view = cluster.operation(&id);
-        matches!(view["phase"].as_str(), Some("Succeeded" | "Failed")).then_some(view)
+        let operation = cluster.operation(&id);
+        matches!(operation["phase"].as_str(), Some("Succeeded" | "Failed")).then_some(operation)
     });
-    assert_eq!(view["phase"], "Succeeded", "{view:#}");
+    assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
+
     for node in cluster.nodes() {
         assert!(cluster.files(&node, "golden").is_empty());
         assert_eq!(cluster.loaded(&node, "golden"), None);
     }
-    assert_eq!(cluster.remove("golden").code, 5);
+    assert_eq!(cluster.remove("golden").code, exit_code::NOT_FOUND);
 }
 
 #[test]
 fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
-    let asked = ["plugin", "remove", "golden", "--all-nodes", "--dry-run"];
-    let preview = || cluster.json(&asked)["preview"].clone();
-    assert_eq!(
-        (&preview()["references"], &preview()["unknown"]),
-        (&json!(0), &Value::Null)
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
+    let dry_run = ["plugin", "remove", "golden", "--all-nodes", "--dry-run"];
+    let preview = || cluster.json(&dry_run)["preview"].clone();
+    assert_eq!(preview()["references"], 0);
+    assert_eq!(preview()["unknown"], Value::Null);
+
     let id = use_on_route(&cluster, "golden");
-    let found = preview();
-    assert_eq!(found["references"], 1, "{found:#}");
-    assert_eq!(found["entities"][0]["id"], id.as_str());
-    assert_eq!(found["entities"][0]["scope"], "route");
-    assert_eq!(found["entities"][0]["attached_to"], json!(["route r"]));
-    let ran = cluster.kctl(&asked);
+    let usage = preview();
+    assert_eq!(usage["references"], 1, "{usage:#}");
+    assert_eq!(usage["entities"][0]["id"], id.as_str());
+    assert_eq!(usage["entities"][0]["scope"], "route");
+    assert_eq!(usage["entities"][0]["attached_to"], json!(["route r"]));
+
+    let output = cluster.kctl(&dry_run);
     assert!(
-        ran.out
+        output
+            .out
             .contains("golden 1.0.0 is used by 1 route: route r."),
-        "{ran:?}"
+        "{output:?}"
     );
-    assert!(ran.out.contains("1 route loses it"), "{ran:?}");
+    assert!(output.out.contains("1 route loses it"), "{output:?}");
+
     // A dry run starts and deletes nothing.
-    assert_eq!(references(&cluster, "golden"), 1);
+    assert_eq!(count_entities(&cluster, "golden"), 1);
     assert_eq!(cluster.newest_operation()["kind"], "install");
     let node = cluster.nodes()[0].clone();
     stop_kong(&node);
@@ -126,16 +131,20 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     until("the preview to know that Kong is down", || {
         (preview()["unknown"]["code"] == "ADMIN_API_UNREACHABLE").then_some(())
     });
-    let ran = cluster.kctl(&asked);
+    let output = cluster.kctl(&dry_run);
     assert!(
-        ran.out
+        output
+            .out
             .contains("not known: no Admin API of group default answers"),
-        "{ran:?}"
+        "{output:?}"
     );
 }
 
-fn waiting_nodes(view: &Value) -> Vec<String> {
-    let waiting = view["waiting_on"].as_array().cloned().unwrap_or_default();
+fn waiting_nodes(operation: &Value) -> Vec<String> {
+    let waiting = operation["waiting_on"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     let mut nodes: Vec<_> = waiting
         .iter()
         .filter_map(|w| w["node"].as_str())
@@ -145,34 +154,35 @@ fn waiting_nodes(view: &Value) -> Vec<String> {
     nodes
 }
 
-/// Starts a removal while `hold` makes the Kong of one node unreachable. The removal must name the node and delete no
-/// files until `heal` has run.
-fn held_by_a_kong(reason: &str, hold: impl Fn(&Value), heal: impl Fn(&Value)) {
+/// Starts a removal after `break_kong` has made one Kong unreachable. The removal must name that
+/// node with `reason`, and delete no files until `repair_kong` has run.
+fn assert_removal_waits_for_kong(
+    reason: &str,
+    break_kong: impl Fn(&Value),
+    repair_kong: impl Fn(&Value),
+) {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
-    let held = cluster.nodes()[2].clone();
-    hold(&held);
-    let id = detached_remove(&cluster, "golden");
+    let broken_node = cluster.nodes()[2].clone();
+    break_kong(&broken_node);
+    let id = start_removal(&cluster, "golden");
     until("the node to be the only one waited for", || {
-        let view = cluster.operation(&id);
-        let named = waiting_nodes(&view) == [held["id"].as_str().unwrap()];
-        (named && view["waiting_on"][0]["reason"] == reason).then_some(())
+        let operation = cluster.operation(&id);
+        let is_only_node = waiting_nodes(&operation) == [broken_node["id"].as_str().unwrap()];
+        (is_only_node && operation["waiting_on"][0]["reason"] == reason).then_some(())
     });
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| !cluster.files(n, "golden").is_empty()),
-        "files were deleted while a node was missing"
-    );
-    heal(&held);
+
+    for node in &cluster.nodes() {
+        assert!(
+            !cluster.files(node, "golden").is_empty(),
+            "files were deleted while a node was missing"
+        );
+    }
+    repair_kong(&broken_node);
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
     for node in cluster.nodes() {
         assert!(cluster.files(&node, "golden").is_empty());
@@ -181,17 +191,17 @@ fn held_by_a_kong(reason: &str, hold: impl Fn(&Value), heal: impl Fn(&Value)) {
 }
 
 fn kong(node: &Value, args: &[&str]) {
-    let done = std::process::Command::new(node["kong"].as_str().unwrap())
+    let output = std::process::Command::new(node["kong"].as_str().unwrap())
         .args(args)
         .output()
         .unwrap();
-    assert!(done.status.success(), "{args:?}: {done:?}");
+    assert!(output.status.success(), "{args:?}: {output:?}");
 }
 
 #[test]
 fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
     let text = |node: &Value, key: &str| node[key].as_str().unwrap().to_owned();
-    held_by_a_kong("KONG_DOWN", stop_kong, |node| {
+    assert_removal_waits_for_kong("KONG_DOWN", stop_kong, |node| {
         kong(
             node,
             &[
@@ -207,7 +217,7 @@ fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
 
 #[test]
 fn a_removal_waits_for_a_frozen_kong_and_names_its_node() {
-    held_by_a_kong(
+    assert_removal_waits_for_kong(
         "KONG_STOPPED",
         |node| hold(&node["kong_pid"]),
         |node| signal(&node["kong_pid"], "CONT"),
@@ -217,17 +227,15 @@ fn a_removal_waits_for_a_frozen_kong_and_names_its_node() {
 #[test]
 fn an_entity_created_during_a_removal_is_deleted_too() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
+
     // Stop the agent of one node, so that its Kong keeps the plugin.
-    let keeper = cluster.nodes()[2].clone();
-    hold(&keeper["agent_pid"]);
-    let id = detached_remove(&cluster, "golden");
+    let frozen_node = cluster.nodes()[2].clone();
+    hold(&frozen_node["agent_pid"]);
+    let id = start_removal(&cluster, "golden");
     until("the other nodes to drop the plugin", || {
         let others = &cluster.nodes()[..2];
         others
@@ -235,30 +243,30 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
             .all(|n| cluster.loaded(n, "golden").is_none())
             .then_some(())
     });
+
     // Configure the plugin again, through the node that still has it.
-    let url = format!("{}/plugins", keeper["admin"].as_str().unwrap());
+    let url = format!("{}/plugins", frozen_node["admin"].as_str().unwrap());
     let (code, answer) =
         request(reqwest::Method::POST, &url, Some(json!({"name": "golden"}))).unwrap();
     assert_eq!(code, 201, "{answer}");
-    signal(&keeper["agent_pid"], "CONT");
-    let view = cluster.wait_ended(&id);
-    assert_eq!(view["phase"], "Succeeded", "{view:#}");
-    let steps = view["steps"].as_array().unwrap();
+
+    signal(&frozen_node["agent_pid"], "CONT");
+    let operation = cluster.wait_ended(&id);
+    assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
+    let steps = operation["steps"].as_array().unwrap();
     assert!(
         steps.iter().filter(|s| s["name"] == "detach").count() >= 2,
-        "{view:#}"
+        "{operation:#}"
     );
-    assert_eq!(references(&cluster, "golden"), 0);
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| cluster.files(n, "golden").is_empty())
-    );
+    assert_eq!(count_entities(&cluster, "golden"), 0);
+    for node in &cluster.nodes() {
+        assert!(cluster.files(node, "golden").is_empty());
+    }
 }
 
-fn stopped_after(cluster: &Cluster, step: &str) -> String {
-    let ran = cluster.kctl(&[
+/// Removes `golden` up to `step`, and checks that the operation pauses there. Returns its id.
+fn remove_up_to_step(cluster: &Cluster, step: &str) -> String {
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "golden",
@@ -269,42 +277,38 @@ fn stopped_after(cluster: &Cluster, step: &str) -> String {
         "-o",
         "json",
     ]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let view: Value = serde_json::from_str(&ran.out).unwrap();
-    assert_eq!(
-        (&view["phase"], &view["waiting_on"][0]["reason"]),
-        (&json!("Paused"), &json!("STEP_DONE"))
-    );
-    let id = view["id"].as_str().unwrap();
-    let message = view["waiting_on"][0]["message"].to_string();
+    assert_eq!(output.code, 0, "{output:?}");
+
+    let operation: Value = serde_json::from_str(&output.out).unwrap();
+    assert_eq!(operation["phase"], "Paused");
+    assert_eq!(operation["waiting_on"][0]["reason"], "STEP_DONE");
+    let id = operation["id"].as_str().unwrap();
+    let message = operation["waiting_on"][0]["message"].to_string();
     assert!(
         message.contains(&format!("kctl operation resume {id}")),
         "{message}"
     );
     assert!(message.contains("kctl operation abort"), "{message}");
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| !cluster.files(n, "golden").is_empty()),
-        "files were deleted"
-    );
-    assert_eq!(references(cluster, "golden"), 0);
+
+    for node in &cluster.nodes() {
+        assert!(
+            !cluster.files(node, "golden").is_empty(),
+            "files were deleted"
+        );
+    }
+    assert_eq!(count_entities(cluster, "golden"), 0);
     id.to_owned()
 }
 
 #[test]
 fn a_removal_stops_after_the_requested_step() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     use_on_route(&cluster, "golden");
-    let ran = cluster.kctl(&[
+    let output = cluster.kctl(&[
         "plugin",
         "remove",
         "golden",
@@ -313,40 +317,36 @@ fn a_removal_stops_after_the_requested_step() {
         "--step",
         "nowhere",
     ]);
-    assert_eq!(ran.code, 64, "{ran:?}");
-    assert_eq!(references(&cluster, "golden"), 1);
+    assert_eq!(output.code, exit_code::USAGE, "{output:?}");
+    assert_eq!(count_entities(&cluster, "golden"), 1);
 
-    let id = stopped_after(&cluster, "detach");
-    let still = |node: &Value| {
+    // Stop after the first step, then resume.
+    let id = remove_up_to_step(&cluster, "detach");
+    let has_plugin = |node: &Value| {
         cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_some()
     };
-    assert!(cluster.nodes().iter().all(still), "a node dropped it");
-    let ran = cluster.kctl(&["operation", "resume", &id]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(
-        cluster
-            .nodes()
-            .iter()
-            .all(|n| cluster.files(n, "golden").is_empty())
-    );
+    assert!(cluster.nodes().iter().all(has_plugin), "a node dropped it");
+    cluster.kctl(&["operation", "resume", &id]).ok();
+    for node in &cluster.nodes() {
+        assert!(cluster.files(node, "golden").is_empty());
+    }
 
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    // Stop after the second step, then abort, which restores the entity.
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let entity = use_on_route(&cluster, "golden");
-    let id = stopped_after(&cluster, "disable");
-    let gone = |node: &Value| {
+    let id = remove_up_to_step(&cluster, "disable");
+    let lacks_plugin = |node: &Value| {
         !cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_none()
     };
-    assert!(cluster.nodes().iter().all(gone), "a node kept it");
-    let ran = cluster.kctl(&["operation", "abort", &id]);
-    assert_eq!(ran.code, 3, "{ran:?}");
+    assert!(cluster.nodes().iter().all(lacks_plugin), "a node kept it");
+
+    let output = cluster.kctl(&["operation", "abort", &id]);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert_eq!(cluster.operation(&id)["phase"], "Compensated");
     assert!(
-        cluster.nodes().iter().all(still),
+        cluster.nodes().iter().all(has_plugin),
         "a node did not get it back"
     );
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
@@ -356,35 +356,36 @@ fn a_removal_stops_after_the_requested_step() {
 #[test]
 fn a_disabled_plugin_can_be_enabled_again() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    let ran = cluster.kctl(&["plugin", "enable", "golden"]);
-    assert_eq!(ran.code, 5, "{ran:?}");
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    let output = cluster.kctl(&["plugin", "enable", "golden"]);
+    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let entity = use_on_route(&cluster, "golden");
-    let ran = cluster.kctl(&["plugin", "enable", "golden"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("nothing to do"), "{ran:?}");
+    let output = cluster.kctl(&["plugin", "enable", "golden"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("nothing to do"), "{output:?}");
 
-    let ran = cluster.kctl(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("disable is done"), "{ran:?}");
-    assert_eq!(references(&cluster, "golden"), 0);
+    let output = cluster.kctl(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("disable is done"), "{output:?}");
+    assert_eq!(count_entities(&cluster, "golden"), 0);
     for node in cluster.nodes() {
         assert!(!cluster.directive(&node).contains("golden"), "{node:#}");
         assert!(!cluster.files(&node, "golden").is_empty(), "{node:#}");
     }
-    let ran = cluster.kctl(&["plugin", "enable", "golden", "--dry-run"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(references(&cluster, "golden"), 0);
+    cluster
+        .kctl(&["plugin", "enable", "golden", "--dry-run"])
+        .ok();
+    assert_eq!(count_entities(&cluster, "golden"), 0);
 
-    let ran = cluster.kctl(&["plugin", "enable", "golden"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("golden 1.0.0 is enabled again"), "{ran:?}");
+    let output = cluster.kctl(&["plugin", "enable", "golden"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.out.contains("golden 1.0.0 is enabled again"),
+        "{output:?}"
+    );
     for node in cluster.nodes() {
         assert!(cluster.directive(&node).contains("golden"), "{node:#}");
         assert!(cluster.loaded(&node, "golden").is_some(), "{node:#}");
@@ -394,47 +395,49 @@ fn a_disabled_plugin_can_be_enabled_again() {
 }
 
 /// Previews, disables, enables, removes and restores a plugin that is enabled on a route.
-fn comes_and_goes_on(version: &str) {
+fn assert_removal_and_restore_work(version: &str) {
     let cluster = Cluster::start_with(1, 2, &["--kong-version", version]);
-    let root = cluster.temp().to_owned();
-    let done = |args: &[&str]| {
-        let ran = cluster.kctl(args);
-        assert_eq!(ran.code, 0, "{version}: {args:?}: {ran:?}");
+    let root = cluster.temp();
+    let kctl_ok = |args: &[&str]| {
+        let output = cluster.kctl(args);
+        assert_eq!(output.code, 0, "{version}: {args:?}: {output:?}");
     };
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let entity = use_on_route(&cluster, "golden");
-    let tried = cluster.json(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
+    let plan = cluster.json(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
     assert_eq!(
-        tried["preview"]["entities"][0]["attached_to"],
+        plan["preview"]["entities"][0]["attached_to"],
         json!(["route r"]),
-        "{version}: {tried:#}"
+        "{version}: {plan:#}"
     );
-    let is_there = || {
+
+    let entity_exists = || {
         let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
         get(&format!("{admin}/plugins/{entity}")).unwrap().0 == 200
     };
 
-    done(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
-    assert!(!is_there(), "{version}: disabled");
-    assert!(
-        cluster.loaded_on("golden") == [None, None],
+    kctl_ok(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
+    assert!(!entity_exists(), "{version}: disabled");
+    assert_eq!(
+        cluster.loaded_on("golden"),
+        [None, None],
         "{version}: disabled"
     );
-    done(&["plugin", "enable", "golden"]);
-    assert!(is_there(), "{version}: enabled");
-    done(&["plugin", "remove", "golden", "--all-nodes", "--yes"]);
-    assert!(!is_there(), "{version}: removed");
-    assert!(
-        cluster.loaded_on("golden") == [None, None],
+
+    kctl_ok(&["plugin", "enable", "golden"]);
+    assert!(entity_exists(), "{version}: enabled");
+    kctl_ok(&["plugin", "remove", "golden", "--all-nodes", "--yes"]);
+    assert!(!entity_exists(), "{version}: removed");
+    assert_eq!(
+        cluster.loaded_on("golden"),
+        [None, None],
         "{version}: removed"
     );
-    done(&["plugin", "undo", "golden", "--all-nodes"]);
-    assert!(is_there(), "{version}: undone");
+
+    kctl_ok(&["plugin", "undo", "golden", "--all-nodes"]);
+    assert!(entity_exists(), "{version}: undone");
     assert!(
         cluster.loaded_on("golden").iter().all(Option::is_some),
         "{version}: undone"
@@ -443,10 +446,10 @@ fn comes_and_goes_on(version: &str) {
 
 #[test]
 fn a_plugin_in_use_can_be_removed_and_restored_on_kong_2_8() {
-    comes_and_goes_on("2.8.5");
+    assert_removal_and_restore_work("2.8.5");
 }
 
 #[test]
 fn a_plugin_in_use_can_be_removed_and_restored_on_kong_3_4() {
-    comes_and_goes_on("3.4.2");
+    assert_removal_and_restore_work("3.4.2");
 }

@@ -1,11 +1,14 @@
-//! Aborted and undone removals restore the plugin and its entities. Also undone, pinned and unpinned versions.
+//! Taking changes back: an aborted or undone removal restores the plugin and its entities (its
+//! configurations in Kong), and `plugin undo` returns to a former version unless that is pinned.
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-fn admin(cluster: &Cluster) -> String {
+use crate::fixtures::exit_code;
+
+fn admin_url(cluster: &Cluster) -> String {
     cluster.nodes()[0]["admin"].as_str().unwrap().to_owned()
 }
 
@@ -13,7 +16,7 @@ fn admin(cluster: &Cluster) -> String {
 fn configure(cluster: &Cluster, plugin: &str) -> Vec<Value> {
     let send = |method, path: &str, body| {
         let (code, answer) =
-            request(method, &format!("{}{path}", admin(cluster)), Some(body)).unwrap();
+            request(method, &format!("{}{path}", admin_url(cluster)), Some(body)).unwrap();
         assert!((200..300).contains(&code), "{path}: {code} {answer}");
     };
     send(
@@ -41,18 +44,18 @@ fn configure(cluster: &Cluster, plugin: &str) -> Vec<Value> {
 
 /// All entities of `plugin` from Kong's Admin API, without the time of their last update.
 fn entities(cluster: &Cluster, plugin: &str) -> Vec<Value> {
-    let (_, list) = get(&format!("{}/plugins", admin(cluster))).unwrap();
-    let mut found: Vec<_> = list["data"].as_array().unwrap().clone();
-    found.retain(|e| e["name"] == plugin);
-    for entity in &mut found {
+    let (_, list) = get(&format!("{}/plugins", admin_url(cluster))).unwrap();
+    let mut entities: Vec<_> = list["data"].as_array().unwrap().clone();
+    entities.retain(|e| e["name"] == plugin);
+    for entity in &mut entities {
         entity.as_object_mut().unwrap().remove("updated_at");
     }
-    found.sort_by_key(|e| e["id"].as_str().unwrap().to_owned());
-    found
+    entities.sort_by_key(|e| e["id"].as_str().unwrap().to_owned());
+    entities
 }
 
-fn remove(cluster: &Cluster, plugin: &str, more: &[&str]) -> String {
-    let words = [
+fn start_removal(cluster: &Cluster, plugin: &str, extra_args: &[&str]) -> String {
+    let args = [
         "plugin",
         "remove",
         plugin,
@@ -60,138 +63,132 @@ fn remove(cluster: &Cluster, plugin: &str, more: &[&str]) -> String {
         "--yes",
         "--detach",
     ];
-    let ran = cluster.kctl(&[&words, more].concat());
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.out.trim().to_owned()
+    let output = cluster.kctl(&[&args, extra_args].concat());
+    assert_eq!(output.code, 0, "{output:?}");
+    output.out.trim().to_owned()
 }
 
 fn abort(cluster: &Cluster, id: &str) -> KctlOutput {
     cluster.kctl(&["operation", "abort", id, "-m", "second thoughts"])
 }
 
-fn loaded_everywhere(cluster: &Cluster, plugin: &str, version: &str) -> bool {
+fn is_loaded_everywhere(cluster: &Cluster, plugin: &str, version: &str) -> bool {
     cluster
         .loaded_on(plugin)
         .iter()
         .all(|v| v.as_deref() == Some(version))
 }
 
-/// The number of encrypted files on each member, and whether any file of a member contains `secret` in clear text.
-fn kept(cluster: &Cluster, secret: &str) -> (Vec<usize>, bool) {
-    let artifacts = |member: &Value| {
+/// Checks that a majority of the three members has saved the deleted entities, and that no member
+/// has `secret` in clear text.
+fn assert_entities_are_saved_encrypted(cluster: &Cluster, secret: &str) {
+    let mut members_with_copy = 0;
+    for member in cluster.members() {
         let dir = cluster
             .dir
             .join(format!("members/{}/data/artifacts", member["id"]));
-        std::fs::read_dir(dir)
-            .unwrap()
-            .flatten()
-            .map(|e| e.path())
-            .collect::<Vec<_>>()
-    };
-    let mut counts = Vec::new();
-    let mut shown = false;
-    for files in cluster.members().iter().map(artifacts) {
-        counts.push(
-            files
-                .iter()
-                .filter(|f| f.extension().is_some_and(|e| e == "sealed"))
-                .count(),
-        );
-        let shows = |f| {
-            std::fs::read(f).is_ok_and(|b| b.windows(secret.len()).any(|w| w == secret.as_bytes()))
-        };
-        shown |= files.iter().any(shows);
+        let mut sealed_files = 0;
+        for entry in std::fs::read_dir(dir).unwrap().flatten() {
+            let path = entry.path();
+            if path.extension().is_some_and(|end| end == "sealed") {
+                sealed_files += 1;
+            }
+            let bytes = std::fs::read(&path).unwrap_or_default();
+            assert!(
+                !String::from_utf8_lossy(&bytes).contains(secret),
+                "{path:?} has a configuration unencrypted"
+            );
+        }
+        if sealed_files == 1 {
+            members_with_copy += 1;
+        }
     }
-    (counts, shown)
+    assert!(
+        members_with_copy >= 2,
+        "only {members_with_copy} members have saved the entities"
+    );
 }
 
 #[test]
 fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     let cluster = Cluster::start(3, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let before = configure(&cluster, "golden");
     assert_eq!(before.len(), 3);
-    let id = remove(&cluster, "golden", &["--pause-after", "canary"]);
+
+    // At the pause, the entities are deleted and one node has dropped the plugin.
+    let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
     cluster.waits_for(&id, "CANARY_PAUSED");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
     assert_eq!(cluster.loaded_on("golden").iter().flatten().count(), 2);
-    let (counts, shown) = kept(&cluster, "x-everywhere");
-    assert!(
-        counts.iter().filter(|n| **n == 1).count() >= 2,
-        "a majority must store them: {counts:?}"
-    );
-    assert!(!shown, "a member stores a configuration unencrypted");
+    assert_entities_are_saved_encrypted(&cluster, "x-everywhere");
 
-    let tried = cluster.json(&["operation", "abort", &id, "--dry-run"]);
-    assert_eq!(tried["phase"], "RollingBack");
+    let plan = cluster.json(&["operation", "abort", &id, "--dry-run"]);
+    assert_eq!(plan["phase"], "RollingBack");
     assert_eq!(cluster.operation(&id)["phase"], "Paused");
-    let ran = abort(&cluster, &id);
-    assert_eq!(ran.code, 3, "{ran:?}");
+    let output = abort(&cluster, &id);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        ran.err.contains("3 of 3 configurations are there again"),
-        "{ran:?}"
+        output.err.contains("3 of 3 configurations are there again"),
+        "{output:?}"
     );
-    let view = cluster.operation(&id);
-    assert_eq!(
-        (&view["phase"], &view["error"]["code"]),
-        (&"Compensated".into(), &"ABORTED".into())
-    );
+
+    let operation = cluster.operation(&id);
+    assert_eq!(operation["phase"], "Compensated");
+    assert_eq!(operation["error"]["code"], "ABORTED");
     assert_eq!(entities(&cluster, "golden"), before);
-    assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
-    let again = abort(&cluster, &id);
-    assert!(again.code == 6, "{again:?}");
-    assert!(again.err.contains("OPERATION_ENDED"), "{again:?}");
+    assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
+    let output = abort(&cluster, &id);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("OPERATION_ENDED"), "{output:?}");
 
     // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores the others.
-    let id = remove(&cluster, "golden", &["--pause-after", "canary"]);
+    let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
     cluster.waits_for(&id, "CANARY_PAUSED");
-    let gone = before.iter().find(|e| !e["route"].is_null()).unwrap();
+    let route_entity = before.iter().find(|e| !e["route"].is_null()).unwrap();
     let (code, _) = request(
         Method::DELETE,
-        &format!("{}/routes/r", admin(&cluster)),
+        &format!("{}/routes/r", admin_url(&cluster)),
         None,
     )
     .unwrap();
     assert_eq!(code, 204);
-    let ran = abort(&cluster, &id);
-    assert_eq!(ran.code, 3, "{ran:?}");
+
+    let output = abort(&cluster, &id);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        ran.err
+        output
+            .err
             .contains("does not reference an existing 'routes' entity"),
-        "{ran:?}"
+        "{output:?}"
     );
-    let view = cluster.operation(&id);
-    let refused = view["refused"].as_array().unwrap();
-    assert_eq!(refused.len(), 1, "{view:#}");
-    assert_eq!(
-        (&refused[0]["id"], &refused[0]["code"]),
-        (&gone["id"], &"ENTITY_REFUSED".into())
-    );
-    let rest: Vec<_> = before
+
+    let operation = cluster.operation(&id);
+    let refusals = operation["refused"].as_array().unwrap();
+    assert_eq!(refusals.len(), 1, "{operation:#}");
+    assert_eq!(refusals[0]["id"], route_entity["id"]);
+    assert_eq!(refusals[0]["code"], "ENTITY_REFUSED");
+    let other_entities: Vec<_> = before
         .iter()
         .filter(|e| e["route"].is_null())
         .cloned()
         .collect();
-    assert_eq!(entities(&cluster, "golden"), rest);
+    assert_eq!(entities(&cluster, "golden"), other_entities);
 
     // Once files are being deleted, the removal cannot be aborted.
-    let id = remove(&cluster, "golden", &["--pause-after", "canary"]);
+    let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
     cluster.waits_for(&id, "CANARY_PAUSED");
+
+    // Without its trash directory, one node cannot finish the purge.
     let trash = std::path::Path::new(cluster.nodes()[2]["lua_dir"].as_str().unwrap()).join("trash");
-    let aside = trash.with_extension("aside");
-    std::fs::rename(&trash, &aside).unwrap();
-    assert_eq!(
-        cluster
-            .kctl(&["operation", "promote", &id, "--detach"])
-            .code,
-        0
-    );
+    let moved_trash = trash.with_extension("aside");
+    std::fs::rename(&trash, &moved_trash).unwrap();
+    cluster
+        .kctl(&["operation", "promote", &id, "--detach"])
+        .ok();
     until("the deletion of files to begin", || {
         let steps = cluster.operation(&id)["steps"].as_array()?.clone();
         steps
@@ -199,10 +196,11 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
             .any(|s| s["name"] == "purge" && s["phase"] == "Running")
             .then_some(())
     });
-    let ran = abort(&cluster, &id);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("PAST_POINT_OF_NO_RETURN"), "{ran:?}");
-    std::fs::rename(&aside, &trash).unwrap();
+    let output = abort(&cluster, &id);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("PAST_POINT_OF_NO_RETURN"), "{output:?}");
+
+    std::fs::rename(&moved_trash, &trash).unwrap();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 }
@@ -210,40 +208,50 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
 #[test]
 fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     let cluster = Cluster::start(3, 3);
-    let root = cluster.temp().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(&root, "golden", "1.0.0"))
-            .code,
-        0
-    );
+    let root = cluster.temp();
+    cluster
+        .install(&plugins::good(root, "golden", "1.0.0"))
+        .ok();
     let before = configure(&cluster, "golden");
-    let ran = cluster.remove("golden");
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains("undo: kctl plugin undo golden"), "{ran:?}");
+    let output = cluster.remove("golden");
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(
+        output.out.contains("undo: kctl plugin undo golden"),
+        "{output:?}"
+    );
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 
     let history = cluster.json(&["plugin", "history", "golden"]);
-    let shown: Vec<_> = history
+    let revisions: Vec<_> = history
         .as_array()
         .unwrap()
         .iter()
         .map(|r| (&r["revision"], &r["what"], &r["entities"]))
         .collect();
-    assert_eq!(json!(shown), json!([[1, "install", 0], [2, "remove", 3]]));
-    let ran = cluster.kctl(&["plugin", "undo", "golden", "--node", "kong-1"]);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("PARTIAL_UNDO"), "{ran:?}");
-    assert_eq!(cluster.kctl(&["plugin", "undo", "golden"]).code, 64);
-    let tried = cluster.json(&["plugin", "undo", "golden", "--all-nodes", "--dry-run"]);
     assert_eq!(
-        tried["steps"].as_array().unwrap().last().unwrap()["name"],
+        json!(revisions),
+        json!([[1, "install", 0], [2, "remove", 3]])
+    );
+
+    // The undo must cover all nodes. Its last step re-creates the entities.
+    let output = cluster.kctl(&["plugin", "undo", "golden", "--node", "kong-1"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("PARTIAL_UNDO"), "{output:?}");
+    assert_eq!(
+        cluster.kctl(&["plugin", "undo", "golden"]).code,
+        exit_code::USAGE
+    );
+
+    let plan = cluster.json(&["plugin", "undo", "golden", "--all-nodes", "--dry-run"]);
+    assert_eq!(
+        plan["steps"].as_array().unwrap().last().unwrap()["name"],
         "attach"
     );
 
-    let request = "0192f000-0000-7000-8000-000000000002";
+    // A repeated request undoes only once.
+    let request_id = "0192f000-0000-7000-8000-000000000002";
     for _ in 0..2 {
-        let ran = cluster.kctl(&[
+        let output = cluster.kctl(&[
             "plugin",
             "undo",
             "golden",
@@ -251,21 +259,21 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
             "-m",
             "missed",
             "--request-id",
-            request,
+            request_id,
         ]);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            ran.out.contains("3 of 3 configurations are there again"),
-            "{ran:?}"
+            output.out.contains("3 of 3 configurations are there again"),
+            "{output:?}"
         );
     }
-    assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
+    assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
     assert_eq!(entities(&cluster, "golden"), before);
+
     let newest = cluster.json(&["plugin", "history", "golden"])[2].clone();
-    assert_eq!(
-        (&newest["what"], &newest["undo_to"], &newest["reason"]),
-        (&"undo".into(), &2.into(), &"missed".into())
-    );
+    assert_eq!(newest["what"], "undo");
+    assert_eq!(newest["undo_to"], 2);
+    assert_eq!(newest["reason"], "missed");
     assert_eq!(
         cluster
             .json(&["plugin", "history", "golden"])
@@ -274,14 +282,13 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
             .len(),
         3
     );
+
     let http = cluster.leader()["http"].as_str().unwrap().to_owned();
-    let (code, rest) = cluster
+    let (code, history) = cluster
         .page(&format!("{http}/api/v1/plugins/golden/history"))
         .unwrap();
-    assert_eq!(
-        (code, rest["revisions"].as_array().map(Vec::len)),
-        (200, Some(3))
-    );
+    assert_eq!(code, 200);
+    assert_eq!(history["revisions"].as_array().map(Vec::len), Some(3));
     assert_eq!(
         cluster
             .page(&format!("{http}/api/v1/plugins/absent/history"))
@@ -294,51 +301,55 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
 #[test]
 fn versions_can_be_undone_pinned_and_unpinned() {
     let cluster = Cluster::start(1, 3);
-    let root = cluster.temp().to_owned();
-    let refused = |ran: &KctlOutput, code: &str| {
-        assert!(ran.code == 6 && ran.err.contains(code), "{code}: {ran:?}")
+    let root = cluster.temp();
+    let assert_conflict = |output: &KctlOutput, code: &str| {
+        assert_eq!(output.code, exit_code::CONFLICT, "{code}: {output:?}");
+        assert!(output.err.contains(code), "{code}: {output:?}");
     };
-    let undo = |more: &[&str]| {
-        cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], more].concat())
+    let undo = |extra_args: &[&str]| {
+        cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], extra_args].concat())
     };
-    let first = plugins::good(&root, "golden", "1.0.0");
-    let second = plugins::good(&root, "golden", "2.0.0");
-    assert_eq!(cluster.install(&first).code, 0);
-    refused(&undo(&[]), "NOTHING_TO_UNDO");
-    assert_eq!(cluster.install(&second).code, 0);
-    refused(&cluster.install(&first), "DOWNGRADE");
+    let first = plugins::good(root, "golden", "1.0.0");
+    let second = plugins::good(root, "golden", "2.0.0");
+    cluster.install(&first).ok();
+    assert_conflict(&undo(&[]), "NOTHING_TO_UNDO");
+    cluster.install(&second).ok();
+    assert_conflict(&cluster.install(&first), "DOWNGRADE");
 
-    assert_eq!(
-        cluster.kctl(&["plugin", "pin", "golden", "--dry-run"]).code,
-        0
-    );
+    // A pin blocks undos and upgrades.
+    cluster.kctl(&["plugin", "pin", "golden", "--dry-run"]).ok();
     assert_eq!(cluster.json(&["plugin", "get", "golden"])["pinned"], "");
-    assert_eq!(cluster.kctl(&["plugin", "pin", "golden"]).code, 0);
+    cluster.kctl(&["plugin", "pin", "golden"]).ok();
     assert_eq!(
         cluster.json(&["plugin", "get", "golden"])["pinned"],
         "2.0.0"
     );
-    let ran = undo(&[]);
-    refused(&ran, "PLUGIN_PINNED");
-    assert!(ran.err.contains("kctl plugin unpin golden"), "{ran:?}");
-    refused(
-        &cluster.install(&plugins::good(&root, "golden", "3.0.0")),
+
+    let output = undo(&[]);
+    assert_conflict(&output, "PLUGIN_PINNED");
+    assert!(
+        output.err.contains("kctl plugin unpin golden"),
+        "{output:?}"
+    );
+    assert_conflict(
+        &cluster.install(&plugins::good(root, "golden", "3.0.0")),
         "PLUGIN_PINNED",
     );
-    assert!(loaded_everywhere(&cluster, "golden", "2.0.0"));
-    assert_eq!(cluster.kctl(&["plugin", "unpin", "golden"]).code, 0);
+    assert!(is_loaded_everywhere(&cluster, "golden", "2.0.0"));
+    cluster.kctl(&["plugin", "unpin", "golden"]).ok();
 
-    assert_eq!(undo(&[]).code, 0);
-    assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
+    undo(&[]).ok();
+    assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
     // A second undo restores the version from before the first. `--to` names a revision, which must exist.
-    assert_eq!(undo(&[]).code, 0);
-    assert!(loaded_everywhere(&cluster, "golden", "2.0.0"));
-    assert_eq!(undo(&["--to", "1"]).code, 0);
-    assert!(loaded_everywhere(&cluster, "golden", "1.0.0"));
-    let ran = undo(&["--to", "9"]);
-    assert!(ran.code == 5, "{ran:?}");
-    assert!(ran.err.contains("REVISION_NOT_FOUND"), "{ran:?}");
-    let ran = cluster.kctl(&["plugin", "history", "absent"]);
-    assert!(ran.code == 5, "{ran:?}");
-    assert!(ran.err.contains("PLUGIN_NOT_INSTALLED"), "{ran:?}");
+    undo(&[]).ok();
+    assert!(is_loaded_everywhere(&cluster, "golden", "2.0.0"));
+
+    undo(&["--to", "1"]).ok();
+    assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
+    let output = undo(&["--to", "9"]);
+    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
+    assert!(output.err.contains("REVISION_NOT_FOUND"), "{output:?}");
+    let output = cluster.kctl(&["plugin", "history", "absent"]);
+    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
+    assert!(output.err.contains("PLUGIN_NOT_INSTALLED"), "{output:?}");
 }

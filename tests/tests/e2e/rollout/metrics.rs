@@ -1,4 +1,5 @@
-//! What Prometheus sees of rollouts, and the rules and the dashboard in deploy/monitoring.
+//! The Prometheus metrics of rollouts, and the alert rules and the Grafana dashboard in
+//! deploy/monitoring that use them.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,7 +14,8 @@ use kctl_tests::shapes::{text, use_on_route};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
-use super::{begin, install};
+use super::{install, start_install};
+use crate::fixtures::exit_code;
 
 fn scrape(cluster: &Cluster, member: &Value) -> String {
     until("the metrics", || {
@@ -23,7 +25,7 @@ fn scrape(cluster: &Cluster, member: &Value) -> String {
 }
 
 /// The sum of the samples that begin with `prefix`; `None` if there are none.
-fn sum(page: &str, prefix: &str) -> Option<u64> {
+fn sum_samples(page: &str, prefix: &str) -> Option<u64> {
     let samples = page.lines().filter(|line| line.starts_with(prefix));
     samples
         .map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap())
@@ -31,30 +33,30 @@ fn sum(page: &str, prefix: &str) -> Option<u64> {
 }
 
 /// Waits until the member reports all these sums at once.
-pub fn reports(cluster: &Cluster, member: &Value, expected: &[(&str, u64)]) {
+pub fn wait_for_metrics(cluster: &Cluster, member: &Value, expected: &[(&str, u64)]) {
     until(&format!("{expected:?} on member {}", member["id"]), || {
         let page = scrape(cluster, member);
         expected
             .iter()
-            .all(|(prefix, value)| sum(&page, prefix) == Some(*value))
+            .all(|(prefix, value)| sum_samples(&page, prefix) == Some(*value))
             .then_some(())
     });
 }
 
-fn repository(path: &str) -> PathBuf {
+fn repository_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
 #[test]
-fn an_upgrade_shows_no_dip_and_counts_once() {
+fn the_enabled_nodes_never_dip_during_an_upgrade_and_it_is_counted_once() {
     const ENABLED: &str = "kctl_plugin_nodes_enabled{";
-    const NEW: &str =
+    const ENABLED_NEW_VERSION: &str =
         r#"kctl_plugin_nodes_enabled{group="default",plugin="moody",version="2.0.0"}"#;
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
     let leader = cluster.leader();
     let follower = cluster.follower();
     for member in cluster.members() {
-        reports(
+        wait_for_metrics(
             &cluster,
             &member,
             &[
@@ -63,11 +65,12 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
             ],
         );
     }
+
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
         .ok();
     for member in [&leader, &follower] {
-        reports(&cluster, member, &[(ENABLED, 3)]);
+        wait_for_metrics(&cluster, member, &[(ENABLED, 3)]);
     }
 
     // Each wave waits for a promotion, so that every mix of versions is scraped.
@@ -81,29 +84,32 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
         "--pause-after",
         "2",
     ];
-    let id = begin(
+    let id = start_install(
         &cluster,
         &plugins::good(cluster.temp(), "moody", "2.0.0"),
         &waves,
     );
-    for upgraded in 1..=3 {
-        until(&format!("wave {upgraded}"), || {
+
+    for wave in 1..=3 {
+        until(&format!("wave {wave}"), || {
             let pages = [&leader, &follower].map(|member| scrape(&cluster, member));
             for page in &pages {
-                assert_eq!(sum(page, ENABLED), Some(3), "{page}");
+                assert_eq!(sum_samples(page, ENABLED), Some(3), "{page}");
             }
             let has_paused = pages[0].contains("_PAUSED");
-            let has_ended = sum(&pages[0], "kctl_operations{") == Some(0);
-            (sum(&pages[0], NEW) == Some(upgraded) && (has_paused || has_ended)).then_some(())
+            let has_ended = sum_samples(&pages[0], "kctl_operations{") == Some(0);
+            (sum_samples(&pages[0], ENABLED_NEW_VERSION) == Some(wave) && (has_paused || has_ended))
+                .then_some(())
         });
-        if upgraded < 3 {
+        if wave < 3 {
             cluster
                 .kctl(&["operation", "promote", &id, "--detach"])
                 .ok();
         }
     }
 
-    let counted = [
+    // Every member counts two operations, and two reloads for each of the three nodes.
+    let expected_counts = [
         (
             r#"kctl_operations_ended_total{kind="upgrade",outcome="Succeeded"}"#,
             1,
@@ -114,14 +120,15 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
         (r#"kctl_reloads_total{group="default"}"#, 6),
         ("kctl_rollbacks_total", 0),
     ];
+
     for member in cluster.members() {
-        reports(&cluster, &member, &counted);
+        wait_for_metrics(&cluster, &member, &expected_counts);
     }
 
     // The former leader replays its log and starts at 0. The others keep their counts under the new leader.
     stop(&leader["pid"]);
     let _restarted = Daemon::member(&cluster.member_config(leader["id"].as_u64().unwrap()));
-    reports(
+    wait_for_metrics(
         &cluster,
         &leader,
         &[
@@ -130,10 +137,10 @@ fn an_upgrade_shows_no_dip_and_counts_once() {
             ("kctl_reloads_total", 0),
         ],
     );
-    reports(
+    wait_for_metrics(
         &cluster,
         &follower,
-        &[&counted[..], &[(ENABLED, 3)]].concat(),
+        &[&expected_counts[..], &[(ENABLED, 3)]].concat(),
     );
 }
 
@@ -145,7 +152,7 @@ fn errors_and_rollbacks_are_counted() {
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
         .ok();
-    reports(&cluster, &member, &[(errors, 0)]);
+    wait_for_metrics(&cluster, &member, &[(errors, 0)]);
 
     assert_eq!(
         cluster
@@ -155,9 +162,10 @@ fn errors_and_rollbacks_are_counted() {
                 "2.0.0"
             ))
             .code,
-        3
+        exit_code::OPERATION_FAILED
     );
-    let counted = [
+
+    let expected_counts = [
         (
             r#"kctl_operations_ended_total{kind="upgrade",outcome="Failed"}"#,
             1,
@@ -166,34 +174,35 @@ fn errors_and_rollbacks_are_counted() {
         ("kctl_rollbacks_total", 1),
         ("kctl_rollback_duration_seconds_count", 1),
     ];
-    reports(&cluster, &member, &counted);
+    wait_for_metrics(&cluster, &member, &expected_counts);
 
-    let throws = "function Handler:access(conf) return conf.limits.minute end";
+    // Without traffic, a release that throws gets installed. Its errors count once clients come.
+    let throwing_code = "function Handler:access(conf) return conf.limits.minute end";
     install(
         &cluster,
-        &plugins::with_code(cluster.temp(), "moody", "3.0.0", throws),
+        &plugins::with_code(cluster.temp(), "moody", "3.0.0", throwing_code),
         &[],
     )
     .ok();
-    let before = sum(&scrape(&cluster, &member), errors);
+    let before = sum_samples(&scrape(&cluster, &member), errors);
     use_on_route(&cluster, "moody");
     let _clients = Clients::of(&cluster.nodes());
     let page = until("the errors to count", || {
-        Some(scrape(&cluster, &member)).filter(|page| sum(page, errors) > before)
+        Some(scrape(&cluster, &member)).filter(|page| sum_samples(page, errors) > before)
     });
 
-    every_metric_is_documented_and_every_used_one_exists(&page);
+    assert_metrics_match_docs_and_rules(&page);
     let file = cluster.temp().join("metrics");
     fs::write(&file, page).unwrap();
-    promtool(
+    run_promtool(
         Command::new("promtool")
             .args(["check", "metrics"])
             .stdin(File::open(file).unwrap()),
     );
 }
 
-fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
-    let names = |text: &str| -> BTreeSet<String> {
+fn assert_metrics_match_docs_and_rules(page: &str) {
+    let metric_names = |text: &str| -> BTreeSet<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words
             .filter(|word| word.starts_with("kctl_"))
@@ -201,7 +210,7 @@ fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
             .collect()
     };
 
-    let manual = fs::read_to_string(repository("docs/monitoring.md")).unwrap();
+    let manual = fs::read_to_string(repository_path("docs/monitoring.md")).unwrap();
     for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let metric = line.split(' ').next().unwrap();
         assert!(
@@ -210,27 +219,20 @@ fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
         );
     }
 
-    let exported = names(page);
+    let exported = metric_names(page);
     for file in [
         "docs/monitoring.md",
         "deploy/monitoring/alerts.yml",
         "deploy/monitoring/grafana-dashboard.json",
     ] {
-        let used = names(&fs::read_to_string(repository(file)).unwrap());
-        assert!(
-            used.len() > 5,
-            "{file}: {:?}",
-            used.difference(&exported).collect::<Vec<_>>()
-        );
-        assert!(
-            used.is_subset(&exported),
-            "{file}: {:?}",
-            used.difference(&exported).collect::<Vec<_>>()
-        );
+        let used = metric_names(&fs::read_to_string(repository_path(file)).unwrap());
+        assert!(used.len() > 5, "{file} names only {used:?}");
+        let unknown: Vec<_> = used.difference(&exported).collect();
+        assert!(unknown.is_empty(), "{file}: {unknown:?}");
     }
 }
 
-fn promtool(command: &mut Command) {
+fn run_promtool(command: &mut Command) {
     match command.output() {
         Ok(output) => drop(KctlOutput::from(output).ok()),
         Err(error) => skip(format!("promtool: {error}")),
@@ -239,18 +241,19 @@ fn promtool(command: &mut Command) {
 
 #[test]
 fn promtool_accepts_the_rules_and_the_queries_of_the_dashboard() {
-    let directory = repository("deploy/monitoring");
-    promtool(
+    let directory = repository_path("deploy/monitoring");
+    run_promtool(
         Command::new("promtool")
             .args(["check", "rules"])
             .arg(directory.join("alerts.yml")),
     );
-    promtool(
+    run_promtool(
         Command::new("promtool")
             .args(["test", "rules"])
             .arg(directory.join("alerts.test.yml")),
     );
 
+    // promtool cannot read a dashboard, so wrap each of its queries in a recording rule.
     let dashboard = fs::read_to_string(directory.join("grafana-dashboard.json")).unwrap();
     let dashboard = dashboard
         .replace("$__rate_interval", "5m")
@@ -273,7 +276,7 @@ fn promtool_accepts_the_rules_and_the_queries_of_the_dashboard() {
         json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string(),
     )
     .unwrap();
-    promtool(
+    run_promtool(
         Command::new("promtool")
             .args(["check", "rules"])
             .arg(file.path()),

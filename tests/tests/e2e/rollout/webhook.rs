@@ -14,28 +14,26 @@ use kctl_tests::shapes::text;
 use kctl_tests::wait::deadline;
 use serde_json::Value;
 
-use super::begin;
-use super::metrics::reports;
+use super::metrics::wait_for_metrics;
+use super::start_install;
 
 const SECRET: &str = "opensesame";
 
 /// A receiver that answers with these statuses, and then with 200.
-struct Hook {
+struct WebhookReceiver {
     url: String,
     /// The head and the body of each request.
     requests: Receiver<(String, Value)>,
 }
 
-impl Hook {
+impl WebhookReceiver {
     fn start(statuses: &'static [u16]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/{SECRET}", listener.local_addr().unwrap());
-        let (received, requests) = mpsc::channel();
+        let (sender, requests) = mpsc::channel();
         std::thread::spawn(move || {
-            for (stream, status) in listener
-                .incoming()
-                .zip(statuses.iter().chain(std::iter::repeat(&200)))
-            {
+            for (index, stream) in listener.incoming().enumerate() {
+                let status = statuses.get(index).unwrap_or(&200);
                 let mut stream = BufReader::new(stream.unwrap());
                 let head: Vec<_> = stream
                     .by_ref()
@@ -54,19 +52,19 @@ impl Hook {
                     "HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n"
                 )
                 .unwrap();
-                let _ended = received.send((head.join("\n"), body));
+                let _ = sender.send((head.join("\n"), body));
             }
         });
         Self { url, requests }
     }
 
-    /// The next event that is `wanted`.
-    fn next(&self, wanted: impl Fn(&Value) -> bool) -> Value {
+    /// The next event that `is_wanted` accepts.
+    fn next_event(&self, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let (head, body) = self.requests.recv_timeout(deadline()).unwrap();
             assert!(head.starts_with(&format!("POST /{SECRET} ")), "{head}");
             assert!(head.contains(&format!("x-key: {SECRET}")), "{head}");
-            if wanted(&body) {
+            if is_wanted(&body) {
                 return body;
             }
         }
@@ -74,12 +72,9 @@ impl Hook {
 }
 
 #[track_caller]
-fn assert_is(event: &Value, kind: &str, operation: &str) {
-    assert_eq!(
-        (text(event, "event"), text(&event["operation"], "id")),
-        (kind, operation),
-        "{event:#}"
-    );
+fn assert_event(event: &Value, kind: &str, operation: &str) {
+    assert_eq!(text(event, "event"), kind, "{event:#}");
+    assert_eq!(text(&event["operation"], "id"), operation, "{event:#}");
 }
 
 #[test]
@@ -90,7 +85,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
         .install(&plugins::good(root, "earlier", "1.0.0"))
         .ok();
 
-    let hook = Hook::start(&[503, 200, 404]);
+    // Restart all members with the webhook configured.
+    let hook = WebhookReceiver::start(&[503, 200, 404]);
     let url = root.join("url");
     let headers = root.join("headers");
     fs::write(&url, format!("{}\n", hook.url)).unwrap();
@@ -98,6 +94,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let table = format!(
         "webhook = {{ url_file = {url:?}, headers_file = {headers:?}, stalled_after = \"1s\" }}"
     );
+
     for member in cluster.members() {
         stop(&member["pid"]);
         prepend(
@@ -107,6 +104,8 @@ fn each_event_arrives_once_although_the_leader_changes() {
     }
     let start = |id| Daemon::member(&cluster.member_config(id));
     let mut members = BTreeMap::from([1, 2, 3].map(|id| (id, start(id))));
+
+    // Kills and restarts the leader, waits for an election, and returns the old leader's log.
     let mut kill_leader = || {
         let id = cluster.leader_id();
         let log = members.remove(&id).unwrap().said();
@@ -116,26 +115,27 @@ fn each_event_arrives_once_although_the_leader_changes() {
     };
     cluster.leader_id();
 
-    // The replayed install is not reported. A 503 is retried.
+    // The earlier install is replayed from the log, but not reported. A 503 is retried.
     cluster
         .kctl(&["group", "hold", "default", "-m", "<!channel>"])
         .ok();
-    let first = begin(&cluster, &plugins::good(root, "first", "1.0.0"), &[]);
-    let stalled = hook.next(|_| true);
-    assert_is(&stalled, "operation.stalled", &first);
-    let words = text(&stalled, "text");
+    let first = start_install(&cluster, &plugins::good(root, "first", "1.0.0"), &[]);
+    let stall_event = hook.next_event(|_| true);
+    assert_event(&stall_event, "operation.stalled", &first);
+
+    let message = text(&stall_event, "text");
     assert!(
-        words.contains("GROUP_HELD: group default is held"),
-        "{words}"
+        message.contains("GROUP_HELD: group default is held"),
+        "{message}"
     );
-    assert!(words.contains("&lt;!channel&gt;"), "{words}");
-    assert_eq!(hook.next(|_| true), stalled);
+    assert!(message.contains("&lt;!channel&gt;"), "{message}");
+    assert_eq!(hook.next_event(|_| true), stall_event);
 
     // A 404 is final.
-    let second = begin(&cluster, &plugins::good(root, "second", "1.0.0"), &[]);
-    assert_is(&hook.next(|_| true), "operation.stalled", &second);
+    let second = start_install(&cluster, &plugins::good(root, "second", "1.0.0"), &[]);
+    assert_event(&hook.next_event(|_| true), "operation.stalled", &second);
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];
-    reports(&cluster, &cluster.leader(), &dropped);
+    wait_for_metrics(&cluster, &cluster.leader(), &dropped);
     let log = kill_leader();
     assert!(log.contains("404 Not Found"), "{log}");
     assert!(!log.contains(SECRET), "{log}");
@@ -143,41 +143,42 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // A member ignores operations that end before it has replayed its log.
     cluster.settle();
 
-    // On a slow machine, any step may stall for a second.
+    // Skip other events from here on: on a slow machine, any step may stall for a second.
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
-    let ended = [hook.next(is_end), hook.next(is_end)]
+    let ended_ids = [hook.next_event(is_end), hook.next_event(is_end)]
         .map(|event| text(&event["operation"], "id").to_owned());
-    assert_eq!(BTreeSet::from(ended), BTreeSet::from([first, second]));
+    assert_eq!(BTreeSet::from(ended_ids), BTreeSet::from([first, second]));
 
     // The next leader does not repeat them, if it saw them end while it was a follower.
     for member in cluster.members() {
-        reports(&cluster, &member, &[("kctl_operations_ended_total", 2)]);
+        wait_for_metrics(&cluster, &member, &[("kctl_operations_ended_total", 2)]);
     }
     kill_leader();
-    let broken = begin(
+    let broken = start_install(
         &cluster,
         &plugins::broken_init_worker(root, "broken", "1.0.0"),
         &[],
     );
-    let failed = hook.next(is_end);
-    assert_is(&failed, "operation.ended", &broken);
-    let words = text(&failed, "text");
+    let end_event = hook.next_event(is_end);
+    assert_event(&end_event, "operation.ended", &broken);
+
+    let message = text(&end_event, "text");
     assert!(
-        words.contains("install broken 1.0.0 in group default ended: Failed"),
-        "{words}"
+        message.contains("install broken 1.0.0 in group default ended: Failed"),
+        "{message}"
     );
-    assert!(words.contains("init_worker went wrong"), "{words}");
+    assert!(message.contains("init_worker went wrong"), "{message}");
 }
 
 #[test]
-fn a_bad_table_is_rejected_without_quoting_secrets() {
+fn a_bad_webhook_setting_is_rejected_without_quoting_secrets() {
     let root = tempfile::tempdir().unwrap();
     let file = root.path().join("secret");
     fs::write(&file, SECRET).unwrap();
     let url = format!("\"http://127.0.0.1:1/{SECRET}\"");
 
-    for (table, words) in [
+    for (table, expected_text) in [
         (url.clone(), "line 1: expected a table"),
         (format!("{{ uri = {url} }}"), "unknown field `uri`"),
         (format!("{{ url = {url}"), "member-1.toml, line"),
@@ -201,7 +202,7 @@ fn a_bad_table_is_rejected_without_quoting_secrets() {
         ),
     ] {
         let config = MemberFile::write(root.path(), 1, "http", &format!("webhook = {table}")).path;
-        Daemon::member(&config).fails_with(words);
+        Daemon::member(&config).fails_with(expected_text);
         let log = fs::read_to_string(config.with_extension("log")).unwrap();
         assert!(log.contains("CONFIG_INVALID"), "{log}");
         assert!(!log.contains(SECRET), "{log}");

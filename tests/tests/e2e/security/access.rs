@@ -1,4 +1,7 @@
-//! Who may do what on an encrypted cluster, and how machines join it.
+//! Authentication and authorization on an encrypted cluster.
+//!
+//! People have tokens with a role. Members and nodes have certificates, which they get with a join
+//! token. The access table ([`TABLE`]) says which of them may call each gRPC method and HTTP route.
 
 mod authorities;
 mod callers;
@@ -30,26 +33,40 @@ use kctl_tests::net::{MEMBERS, NODES, Net};
 use kctl_tests::newcomer::new_node;
 use kctl_tests::process::kill;
 use kctl_tests::wait::{deadline, within};
-use kctl_tests::web::{follow, status};
+use kctl_tests::web::{block_on, follow, status};
 use kctl_tests::{plugins, until};
 use tonic::codegen::{Service as _, http};
+
+use crate::fixtures::exit_code;
 
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(5),
     keepalive: Duration::from_secs(5),
 };
 
-/// Somebody with credentials, or without.
+/// A client with a token, a certificate, or neither.
 struct Caller {
     name: &'static str,
     token: Option<String>,
     dialer: Dialer,
-    /// What the table must say for this caller.
-    may: fn(&AccessRule) -> bool,
+    /// Whether this caller should pass a rule of the access table.
+    passes_rule: fn(&AccessRule) -> bool,
+}
+
+impl Caller {
+    /// A caller that has only its dialer's certificate, for tests that do not use the table.
+    fn without_token(dialer: Dialer) -> Self {
+        Self {
+            name: "",
+            token: None,
+            dialer,
+            passes_rule: |_| false,
+        }
+    }
 }
 
 /// The cluster's own authority, with which a development cluster starts.
-fn authority(cluster: &Cluster) -> Authority {
+fn cluster_authority(cluster: &Cluster) -> Authority {
     let read = |name: &str| std::fs::read_to_string(cluster.dir.join(name)).unwrap();
     Authority {
         certificate: read("ca.pem"),
@@ -58,34 +75,36 @@ fn authority(cluster: &Cluster) -> Authority {
     }
 }
 
-/// Connections with a certificate for `subject`, or without one.
-fn connections(
+/// A dialer that trusts the cluster. With a `subject`, it presents a certificate from `issuer`.
+fn make_dialer(
     cluster: &Cluster,
     issuer: &Authority,
     subject: Option<&str>,
-    valid: Duration,
+    lifetime: Duration,
 ) -> Dialer {
     let mut material = Material {
-        trusted: authority(cluster).certificate,
+        trusted: cluster_authority(cluster).certificate,
         ..Material::default()
     };
     if let Some(subject) = subject {
         let (key, request) = new_key().unwrap();
         let subject: Subject = subject.parse().unwrap();
-        material.chain = issuer.issue(&subject.into(), &request, &[], valid).unwrap();
+        material.chain = issuer
+            .issue(&subject.into(), &request, &[], lifetime)
+            .unwrap();
         material.key = key;
     }
     dialer(Arc::new(Tcp), false).with_keys(Keys::new(material).unwrap())
 }
 
-fn token(cluster: &Cluster, args: &[&str]) -> String {
-    let created = cluster.json(&[&["auth", "token", "create"], args].concat());
-    created["token"].as_str().unwrap().to_owned()
+fn create_token(cluster: &Cluster, args: &[&str]) -> String {
+    let new_token = cluster.json(&[&["auth", "token", "create"], args].concat());
+    new_token["token"].as_str().unwrap().to_owned()
 }
 
-/// Calls a gRPC method with an empty message. Returns the code of the fault, or an empty one.
+/// Calls a gRPC method with an empty message. Returns the error code, or `""` without an error.
 async fn call(caller: &Caller, url: &str, method: &str) -> String {
-    match send(caller, url, method, EMPTY).await {
+    match send(caller, url, method, EMPTY_MESSAGE).await {
         Ok(answer) => {
             let code = answer.and_then(|answer| answer.headers().get("kctl-code").cloned());
             code.map(|code| code.to_str().unwrap().to_owned())
@@ -95,7 +114,8 @@ async fn call(caller: &Caller, url: &str, method: &str) -> String {
     }
 }
 
-/// Returns the beginning of the answer. Streams that wait for another message have none.
+/// Sends one gRPC message, and returns the head of the response. Returns `None` for a streaming
+/// method that waits for another message.
 async fn send(
     caller: &Caller,
     url: &str,
@@ -113,6 +133,7 @@ async fn send(
             .headers_mut()
             .insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
+
     std::future::poll_fn(|cx| channel.poll_ready(cx))
         .await
         .unwrap();
@@ -121,111 +142,106 @@ async fn send(
 }
 
 /// An empty message: no compression, length 0.
-const EMPTY: &str = "\0\0\0\0\0";
+const EMPTY_MESSAGE: &str = "\0\0\0\0\0";
 
-const REFUSED: [&str; 4] = [
+const DENIAL_CODES: [&str; 4] = [
     "CREDENTIALS_REQUIRED",
     "TOKEN_EXPIRED",
     "ROLE_TOO_LOW",
     "NOT_ALLOWED",
 ];
 
-fn expected(row: &AccessRule, caller: &Caller) -> bool {
-    row.open || (caller.may)(row)
+fn should_have_access(rule: &AccessRule, caller: &Caller) -> bool {
+    rule.open || (caller.passes_rule)(rule)
+}
+
+/// Calls the method or route of `rule` on a member, and returns whether the caller got access.
+async fn gets_access(caller: &Caller, member: &serde_json::Value, rule: &AccessRule) -> bool {
+    // A route is written as `GET /path`, and a gRPC method as `package.Service/Method`.
+    let Some((method, route)) = rule.what.split_once(' ') else {
+        let port = if rule.what.starts_with("kctl.raft") {
+            "raft"
+        } else {
+            "grpc"
+        };
+        let code = call(caller, member[port].as_str().unwrap(), rule.what).await;
+        return !DENIAL_CODES.contains(&code.as_str());
+    };
+
+    let path = route
+        .replace("{digest}", "sha256:00")
+        .replace(['{', '}'], "");
+    let url = format!("{}{path}", member["http"].as_str().unwrap());
+    let answer = status(&caller.dialer, caller.token.as_deref(), method, &url).await;
+
+    // A form without a session is refused even for a caller who has the right.
+    let is_allowed_form = method == "POST" && should_have_access(rule, caller);
+    ![401, 403].contains(&answer) || is_allowed_form
 }
 
 #[test]
-fn every_method_and_route_answers_only_those_that_the_table_names() {
+fn every_method_and_route_follows_the_access_table() {
     let cluster = Cluster::start(3, 1);
-    let own = authority(&cluster);
-    let expired = token(&cluster, &["--role", "admin", "--ttl", "1s"]);
+    let own_authority = cluster_authority(&cluster);
+    let expired = create_token(&cluster, &["--role", "admin", "--ttl", "1s"]);
     let [viewer, operator, admin] =
-        ["viewer", "operator", "admin"].map(|role| token(&cluster, &["--role", role]));
+        ["viewer", "operator", "admin"].map(|role| create_token(&cluster, &["--role", role]));
+
+    // Let the first token expire.
     std::thread::sleep(Duration::from_secs(1));
-    let person = |name, token: String, may| Caller {
+
+    let person = |name, token: String, passes_rule| Caller {
         name,
         token: Some(token),
-        dialer: connections(&cluster, &own, None, LIFETIME),
-        may,
+        dialer: make_dialer(&cluster, &own_authority, None, LIFETIME),
+        passes_rule,
     };
-    let machine = |name, subject, may| Caller {
+    let machine = |name, subject, passes_rule| Caller {
         name,
         token: None,
-        dialer: connections(&cluster, &own, Some(subject), LIFETIME),
-        may,
+        dialer: make_dialer(&cluster, &own_authority, Some(subject), LIFETIME),
+        passes_rule,
     };
     let callers = [
         Caller {
             name: "anonymous",
             token: None,
-            dialer: connections(&cluster, &own, None, LIFETIME),
-            may: |_| false,
+            dialer: make_dialer(&cluster, &own_authority, None, LIFETIME),
+            passes_rule: |_| false,
         },
         person("expired", expired, |_| false),
-        person("viewer", viewer, |row| row.role == Some(Role::Viewer)),
-        person("operator", operator, |row| {
-            row.role.is_some_and(|role| role <= Role::Operator)
+        person("viewer", viewer, |rule| rule.role == Some(Role::Viewer)),
+        person("operator", operator, |rule| {
+            rule.role.is_some_and(|role| role <= Role::Operator)
         }),
-        machine("agent", "node/kong-1", |row| row.nodes),
-        machine("other agent", "node/kong-2", |row| row.nodes),
-        machine("member", "member/7", |row| row.members),
-        person("admin", admin, |row| row.role.is_some()),
+        machine("agent", "node/kong-1", |rule| rule.nodes),
+        machine("other agent", "node/kong-2", |rule| rule.nodes),
+        machine("member", "member/7", |rule| rule.members),
+        person("admin", admin, |rule| rule.role.is_some()),
     ];
+
     // A follower decides first, and then the leader about the same caller.
     let member = cluster.follower();
-    let url = |port: &str| member[port].as_str().unwrap().to_owned();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
+
     // Logging out revokes the caller's token, so it comes last.
-    let (last, first): (Vec<&AccessRule>, Vec<&AccessRule>) =
-        TABLE.iter().partition(|row| row.what.ends_with("/Logout"));
-    for row in first.into_iter().chain(last) {
+    let mut rules: Vec<&AccessRule> = TABLE.iter().collect();
+    rules.sort_by_key(|rule| rule.what.ends_with("/Logout"));
+    for rule in rules {
         for caller in &callers {
-            let answered = match row.what.split_once(' ') {
-                Some((method, route)) => {
-                    let route = route
-                        .replace("{digest}", "sha256:00")
-                        .replace(['{', '}'], "");
-                    let url = url("http") + &route;
-                    let answer = runtime.block_on(status(
-                        &caller.dialer,
-                        caller.token.as_deref(),
-                        method,
-                        &url,
-                    ));
-                    ![401, 403].contains(&answer)
-                        // A form without a session is refused whoever sends it.
-                        || method == "POST" && expected(row, caller)
-                }
-                None => {
-                    let port = if row.what.starts_with("kctl.raft") {
-                        "raft"
-                    } else {
-                        "grpc"
-                    };
-                    let code = runtime.block_on(call(caller, &url(port), row.what));
-                    !REFUSED.contains(&code.as_str())
-                }
-            };
-            if answered != expected(row, caller) {
-                wrong.push(format!("{} as {}: {answered}", row.what, caller.name));
+            let has_access = block_on(gets_access(caller, &member, rule));
+            if has_access != should_have_access(rule, caller) {
+                mismatches.push(format!("{} as {}: {has_access}", rule.what, caller.name));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[test]
 fn an_agent_reads_only_its_own_node() {
     let cluster = Cluster::start(1, 1);
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
     // A `GetNodeRequest` for kong-1.
     let request = "\0\0\0\0\x08\x0a\x06kong-1";
 
@@ -233,15 +249,14 @@ fn an_agent_reads_only_its_own_node() {
         ("node/kong-1", None),
         ("node/kong-2", Some("NODE_MISMATCH")),
     ] {
-        let dialer = connections(&cluster, &authority(&cluster), Some(subject), LIFETIME);
-        let caller = Caller {
-            name: "",
-            token: None,
-            dialer,
-            may: |_| false,
-        };
-        let answer = runtime
-            .block_on(send(&caller, &url, "kctl.v1.NodeService/Get", request))
+        let dialer = make_dialer(
+            &cluster,
+            &cluster_authority(&cluster),
+            Some(subject),
+            LIFETIME,
+        );
+        let caller = Caller::without_token(dialer);
+        let answer = block_on(send(&caller, &url, "kctl.v1.NodeService/Get", request))
             .unwrap()
             .unwrap();
         assert_eq!(
@@ -255,154 +270,157 @@ fn an_agent_reads_only_its_own_node() {
 }
 
 #[test]
-fn every_certificate_and_token_that_does_not_count_is_refused_with_its_reason() {
+fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
     let cluster = Cluster::start(1, 1);
-    let own = authority(&cluster);
-    let foreign = Authority::new(None).unwrap();
+    let own_authority = cluster_authority(&cluster);
+    let foreign_authority = Authority::new(None).unwrap();
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
     let session = "kctl.agent.v1.AgentService/Session";
-    for (issuer, subject, valid, code) in [
-        (&foreign, "node/kong-1", LIFETIME, "CERTIFICATE_FOREIGN"),
-        (&own, "node/kong-1", Duration::ZERO, "CERTIFICATE_EXPIRED"),
-        (&own, "member/1", LIFETIME, "NOT_ALLOWED"),
-        (&own, "node/kong-1", LIFETIME, ""),
+    for (issuer, subject, lifetime, code) in [
+        (
+            &foreign_authority,
+            "node/kong-1",
+            LIFETIME,
+            "CERTIFICATE_FOREIGN",
+        ),
+        (
+            &own_authority,
+            "node/kong-1",
+            Duration::ZERO,
+            "CERTIFICATE_EXPIRED",
+        ),
+        (&own_authority, "member/1", LIFETIME, "NOT_ALLOWED"),
+        (&own_authority, "node/kong-1", LIFETIME, ""),
     ] {
-        let dialer = connections(&cluster, issuer, Some(subject), valid);
-        let caller = Caller {
-            name: "",
-            token: None,
-            dialer,
-            may: |_| false,
-        };
-        // Certificates count in whole seconds.
+        let dialer = make_dialer(&cluster, issuer, Some(subject), lifetime);
+        let caller = Caller::without_token(dialer);
+
+        // Validity has a resolution of one second, so the expiry may take a moment.
         within(
             Duration::from_secs(5),
             &format!("{subject} to get {code:?}"),
-            || (runtime.block_on(call(&caller, &url, session)) == code).then_some(()),
+            || (block_on(call(&caller, &url, session)) == code).then_some(()),
         );
     }
 
-    // A member whose certificate does not count is refused by its clients, too.
+    // A client likewise rejects a member whose authority it does not trust.
     let trusts_another = Material {
-        trusted: foreign.certificate,
+        trusted: foreign_authority.certificate,
         ..Material::default()
     };
     let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(trusts_another).unwrap());
-    let refused = runtime.block_on(dialer.connect(&url, TIMEOUTS)).map(drop);
+    let outcome = block_on(dialer.connect(&url, TIMEOUTS)).map(drop);
     assert_eq!(
-        refused.map_err(|fault: Fault| fault.code),
+        outcome.map_err(|fault: Fault| fault.code),
         Err(Code::CERTIFICATE_FOREIGN)
     );
 
-    let refuses = |token: &str, code: &str| {
-        let ran = cluster
+    let assert_token_is_denied = |token: &str, code: &str| {
+        let output = cluster
             .command(&["status"])
             .env("KCTL_TOKEN", token)
             .output()
             .unwrap();
-        let told = String::from_utf8_lossy(&ran.stderr).into_owned();
-        assert!(ran.status.code() == Some(4), "{told}");
-        assert!(told.contains(code), "{told}");
-        assert!(told.lines().count() == 2, "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(exit_code::DENIED), "{stderr}");
+        assert!(stderr.contains(code), "{stderr}");
+        assert_eq!(stderr.lines().count(), 2, "{stderr}");
     };
-    let created = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
-    let secret = created["token"].as_str().unwrap();
-    refuses(&secret[..secret.len() - 1], "TOKEN_MISTYPED");
-    refuses(
+    let new_token = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
+    let secret = new_token["token"].as_str().unwrap();
+    assert_token_is_denied(&secret[..secret.len() - 1], "TOKEN_MISTYPED");
+    assert_token_is_denied(
         &Token::new([1; 30], secret.parse::<Token>().unwrap().pin(), Vec::new()).to_string(),
         "TOKEN_UNKNOWN",
     );
+
     let join = cluster.json(&["node", "token", "create"]);
-    refuses(join["token"].as_str().unwrap(), "TOKEN_WRONG_PURPOSE");
-    assert_eq!(
-        cluster
-            .kctl(&["auth", "token", "revoke", created["id"].as_str().unwrap()])
-            .code,
-        0
-    );
-    refuses(secret, "TOKEN_REVOKED");
+    assert_token_is_denied(join["token"].as_str().unwrap(), "TOKEN_WRONG_PURPOSE");
+    cluster
+        .kctl(&["auth", "token", "revoke", new_token["id"].as_str().unwrap()])
+        .ok();
+    assert_token_is_denied(secret, "TOKEN_REVOKED");
 }
 
 #[test]
 fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
     let cluster = Cluster::start(1, 1);
-    let created = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
+    let new_token = cluster.json(&["auth", "token", "create", "--role", "viewer"]);
     let events = format!("{}/events", cluster.members()[0]["http"].as_str().unwrap());
     let dir = cluster.dir.clone();
-    let secret = created["token"].as_str().unwrap().to_owned();
-    let (began, begun) = std::sync::mpsc::channel();
+    let secret = new_token["token"].as_str().unwrap().to_owned();
+    let (event_sender, event_receiver) = std::sync::mpsc::channel();
     let stream = std::thread::spawn(move || {
         follow(&dir, Some(&secret), &events, |_| {
-            let _told = began.send(());
+            let _ = event_sender.send(());
             true
         });
     });
-    begun.recv_timeout(deadline()).unwrap();
-    assert_eq!(
-        cluster
-            .kctl(&["auth", "token", "revoke", created["id"].as_str().unwrap()])
-            .code,
-        0
-    );
-    let revoked = Instant::now();
+    event_receiver.recv_timeout(deadline()).unwrap();
+    cluster
+        .kctl(&["auth", "token", "revoke", new_token["id"].as_str().unwrap()])
+        .ok();
+    let revoked_at = Instant::now();
     stream.join().unwrap();
     assert!(
-        revoked.elapsed() < Duration::from_secs(5),
+        revoked_at.elapsed() < Duration::from_secs(5),
         "{:?}",
-        revoked.elapsed()
+        revoked_at.elapsed()
     );
 
-    let limited = token(&cluster, &["--role", "operator", "--group", "elsewhere"]);
+    // An operator of another group cannot install here.
+    let group_token = create_token(&cluster, &["--role", "operator", "--group", "elsewhere"]);
     let source = plugins::good(cluster.temp(), "limited", "1.0.0");
     let install = ["plugin", "install", source.to_str().unwrap(), "--all-nodes"];
-    let ran = cluster
+    let output = cluster
         .command(&install)
-        .env("KCTL_TOKEN", &limited)
+        .env("KCTL_TOKEN", &group_token)
         .output()
         .unwrap();
     assert!(
-        String::from_utf8_lossy(&ran.stderr).contains("GROUP_NOT_ALLOWED"),
-        "{ran:?}"
+        String::from_utf8_lossy(&output.stderr).contains("GROUP_NOT_ALLOWED"),
+        "{output:?}"
     );
-    // What concerns the whole cluster is closed to an administrator of one group, too. Logging out is not.
-    let limited = token(&cluster, &["--role", "admin", "--group", "default"]);
-    let own = cluster.temp().join("new/kctl.toml");
+
+    // An administrator of one group cannot act on the whole cluster, but can log out.
+    let group_token = create_token(&cluster, &["--role", "admin", "--group", "default"]);
+    let client_config = cluster.temp().join("new/kctl.toml");
     let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
-    let with_own = |args: &[&str]| {
+    let kctl_with_own_config = |args: &[&str]| {
         cluster
             .command(args)
-            .env("KCTL_CONFIG", &own)
+            .env("KCTL_CONFIG", &client_config)
             .output()
             .unwrap()
     };
-    let ran = with_own(&["auth", "login", &url, "--token", &limited]);
-    assert_eq!(ran.status.code(), Some(0), "{ran:?}");
-    let ran = with_own(&[
+    let output = kctl_with_own_config(&["auth", "login", &url, "--token", &group_token]);
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+
+    let output = kctl_with_own_config(&[
         "cluster",
         "backup",
         cluster.temp().join("stolen").to_str().unwrap(),
     ]);
     assert!(
-        String::from_utf8_lossy(&ran.stderr).contains("GROUP_NOT_ALLOWED"),
-        "{ran:?}"
+        String::from_utf8_lossy(&output.stderr).contains("GROUP_NOT_ALLOWED"),
+        "{output:?}"
     );
-    assert_eq!(with_own(&["auth", "logout"]).status.code(), Some(0));
+    assert_eq!(
+        kctl_with_own_config(&["auth", "logout"]).status.code(),
+        Some(0)
+    );
 
-    let limited = token(&cluster, &["--role", "operator", "--group", "default"]);
-    let ran = cluster
+    let group_token = create_token(&cluster, &["--role", "operator", "--group", "default"]);
+    let output = cluster
         .command(&install)
-        .env("KCTL_TOKEN", &limited)
+        .env("KCTL_TOKEN", &group_token)
         .output()
         .unwrap();
-    assert_eq!(ran.status.code(), Some(0), "{ran:?}");
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
 }
 
 #[test]
-fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
+fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
     let cluster = Cluster::start(3, 1);
     let join = |config: &Path, token: &str| {
         let text = std::fs::read_to_string(config).unwrap();
@@ -414,11 +432,13 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
         std::fs::write(config, format!("join_token = \"{token}\"\n{text}")).unwrap();
         Daemon::agent(config)
     };
-    let created = cluster.json(&["node", "token", "create", "--uses", "1"]);
-    let token = created["token"].as_str().unwrap();
+
+    // Two nodes compete for a token with one use.
+    let new_token = cluster.json(&["node", "token", "create", "--uses", "1"]);
+    let token = new_token["token"].as_str().unwrap();
     let configs = ["kong-8", "kong-9"].map(|id| new_node(&cluster, id).1);
     let mut agents = configs.map(|config| join(&config, token));
-    let joined = || {
+    let live_node_count = || {
         let nodes = cluster.json(&["node", "list"]);
         nodes
             .as_array()
@@ -427,17 +447,19 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
             .filter(|n| n["state"] == "Live")
             .count()
     };
-    let ended = until("one of the agents to be refused", || {
+    let exit_status = until("one of the agents to be refused", || {
         agents.iter_mut().find_map(Daemon::ended)
     });
-    assert_eq!(ended, Some(1));
-    until("the other one to join", || (joined() == 2).then_some(()));
+    assert_eq!(exit_status, Some(1));
+    until("the other one to join", || {
+        (live_node_count() == 2).then_some(())
+    });
 
     // The authority changes while a plugin is rolled out, and the leader is killed.
     let source = plugins::good(cluster.temp(), "rotated", "1.0.0");
-    let kong = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
+    let node_id = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
     cluster
-        .kctl(&["node", "hold", &kong, "-m", "a new authority"])
+        .kctl(&["node", "hold", &node_id, "-m", "a new authority"])
         .ok();
     let id = cluster
         .kctl(&[
@@ -445,16 +467,18 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
             "install",
             source.to_str().unwrap(),
             "--node",
-            &kong,
+            &node_id,
             "--detach",
         ])
         .ok();
-    assert_eq!(cluster.kctl(&["cluster", "ca", "rotate"]).code, 0);
+    cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     kill(&cluster.leader()["pid"]);
     assert!(cluster.operation(id.trim())["finished_at"].is_null());
-    cluster.kctl(&["node", "unhold", &kong]).ok();
+    cluster.kctl(&["node", "unhold", &node_id]).ok();
     assert_eq!(cluster.wait_ended(id.trim())["phase"], "Succeeded");
-    let renewed = || {
+
+    // During a rotation the agent trusts two authorities.
+    let is_renewed = || {
         let file =
             Path::new(cluster.nodes()[0]["agent_dir"].as_str().unwrap()).join("certificates");
         Material::load(&file)
@@ -467,7 +491,7 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
     };
     until(
         "the agent to have a certificate of the new authority",
-        || renewed().then_some(()),
+        || is_renewed().then_some(()),
     );
     until(
         "all machines to have a certificate of the new authority",
@@ -475,20 +499,23 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
     );
     cluster.settle();
     kill(&cluster.leader()["pid"]);
-    until("all nodes to be back", || (joined() == 2).then_some(()));
+    until("all nodes to be back", || {
+        (live_node_count() == 2).then_some(())
+    });
+
     // The context still knows only the first authority.
-    assert_eq!(cluster.kctl(&["status"]).code, 0);
+    cluster.kctl(&["status"]).ok();
 }
 
 #[test]
 fn a_cluster_grows_from_one_member_with_tokens_only() {
     let Some(net) = Net::start(true) else { return };
     let voters = || {
-        let view: serde_json::Value =
+        let list: serde_json::Value =
             serde_json::from_str(&net.kctl(&["cluster", "members", "-o", "json"]).out).ok()?;
-        let members = view
+        let members = list
             .as_array()
-            .or_else(|| view["members"].as_array())?
+            .or_else(|| list["members"].as_array())?
             .clone();
         (members.iter().filter(|m| m["role"] == "voter").count() == MEMBERS.len()).then_some(())
     };
@@ -504,21 +531,28 @@ fn a_running_cluster_turns_on_encryption_without_losing_an_operation() {
     let Some(net) = Net::start(false) else { return };
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
     let id = net.begin_paused(&["plugin", "install", source.to_str().unwrap()]);
-    let ran = net.kctl(&["cluster", "encrypt"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    net.kctl(&["cluster", "encrypt"]).ok();
     net.kctl(&["operation", "promote", &id, "--detach"]).ok();
     net.succeeds(&id);
     assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
+
     let members = net.kctl(&["cluster", "members"]);
-    assert!(members.code == 0, "{members:?}");
-    assert!(
-        members.out.matches("https://").count() == MEMBERS.len(),
+    assert_eq!(members.code, 0, "{members:?}");
+    assert_eq!(
+        members.out.matches("https://").count(),
+        MEMBERS.len(),
         "{members:?}"
     );
-    let mut stranger = net.hosts.command(7, &kctl_tests::cluster::kctl_binary());
-    stranger
+
+    // A client that still speaks plain HTTP no longer reaches the member.
+    let mut plain_client = net.hosts.command(7, &kctl_tests::cluster::kctl_binary());
+    plain_client
         .args(["--insecure", "--server", "http://10.99.0.1:7101", "status"])
         .env("KCTL_CONFIG", "/dev/null");
-    let refused = stranger.output().unwrap();
-    assert_eq!(refused.status.code(), Some(7), "{refused:?}");
+    let output = plain_client.output().unwrap();
+    assert_eq!(
+        output.status.code(),
+        Some(exit_code::UNAVAILABLE),
+        "{output:?}"
+    );
 }

@@ -9,83 +9,76 @@ use kctl_tests::newcomer::agent_config;
 use kctl_tests::plugins;
 use kctl_tests::process::kill;
 
-/// Makes a key pair and returns the paths of its two files.
-fn keys(cluster: &Cluster, name: &str) -> [String; 2] {
+use crate::fixtures::exit_code;
+
+/// Makes a key pair, and returns the paths of its secret key and its public key.
+fn generate_keys(cluster: &Cluster, name: &str) -> [String; 2] {
     let file = cluster.temp().join(name).display().to_string();
-    let made = cluster.kctl(&["plugin", "keygen", "--file", &file]);
-    assert_eq!(made.code, 0, "{made:?}");
+    cluster.kctl(&["plugin", "keygen", "--file", &file]).ok();
     [format!("{file}.key"), format!("{file}.pub")]
 }
 
 fn sign(cluster: &Cluster, plugin: &Path, key: &str) {
-    let signed = cluster.kctl(&["plugin", "sign", plugin.to_str().unwrap(), "--key", key]);
-    assert_eq!(signed.code, 0, "{signed:?}");
-}
-
-fn refused(ran: &KctlOutput, code: &str) {
-    assert!(ran.code != 0, "{code}: {ran:?}");
-    assert!(ran.err.contains(code), "{code}: {ran:?}");
+    cluster
+        .kctl(&["plugin", "sign", plugin.to_str().unwrap(), "--key", key])
+        .ok();
 }
 
 #[test]
 fn a_group_accepts_only_plugins_that_its_keys_signed() {
     let cluster = Cluster::start(1, 1);
-    let [secret, public] = keys(&cluster, "ours");
-    let [stranger, _] = keys(&cluster, "theirs");
+    let [secret, public] = generate_keys(&cluster, "ours");
+    let [unknown_key, _] = generate_keys(&cluster, "theirs");
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-    assert_eq!(cluster.install(&plugin).code, 0);
-    let ask = || cluster.kctl(&["group", "set", "--signed-by", &public]);
-    // A plugin that the group already has must not become one that it may not have.
-    refused(&ask(), "SIGNATURE_MISSING");
-    sign(&cluster, &plugin, &secret);
-    assert_eq!(cluster.install(&plugin).code, 0);
-    let asked = ask();
-    assert_eq!(asked.code, 0, "{asked:?}");
+    cluster.install(&plugin).ok();
+    let require_signatures = || cluster.kctl(&["group", "set", "--signed-by", &public]);
 
+    // The group cannot require signatures while it runs an unsigned plugin.
+    require_signatures().fails_with("SIGNATURE_MISSING");
+    sign(&cluster, &plugin, &secret);
+    cluster.install(&plugin).ok();
+    require_signatures().ok();
+
+    // Rejected: no signature, an unknown key, and the signature of another plugin.
     let other = plugins::good(cluster.temp(), "other", "1.0.0");
     let unsigned = cluster.install(&other);
-    refused(&unsigned, "SIGNATURE_MISSING");
-    assert_eq!(unsigned.code, 4);
-    sign(&cluster, &other, &stranger);
-    refused(&cluster.install(&other), "SIGNATURE_KEY_UNKNOWN");
-    let golden = format!("{}.minisig", plugin.display());
-    let with = [
+    assert_eq!(unsigned.code, exit_code::DENIED);
+    unsigned.fails_with("SIGNATURE_MISSING");
+    sign(&cluster, &other, &unknown_key);
+    cluster.install(&other).fails_with("SIGNATURE_KEY_UNKNOWN");
+    let wrong_signature = format!("{}.minisig", plugin.display());
+    let install_args = [
         "plugin",
         "install",
         other.to_str().unwrap(),
         "--all-nodes",
         "--signature",
     ];
-    refused(
-        &cluster.kctl(&[&with[..], &[&golden]].concat()),
-        "SIGNATURE_INVALID",
-    );
+    cluster
+        .kctl(&[&install_args[..], &[&wrong_signature]].concat())
+        .fails_with("SIGNATURE_INVALID");
+
+    // The right signature is accepted, until the files change.
     sign(&cluster, &other, &secret);
     let path = other.to_str().unwrap();
-    assert_eq!(
-        cluster
-            .kctl(&["plugin", "install", path, "--all-nodes", "--dry-run"])
-            .code,
-        0
-    );
-    assert_eq!(cluster.install(&other).code, 0);
+    cluster
+        .kctl(&["plugin", "install", path, "--all-nodes", "--dry-run"])
+        .ok();
+    cluster.install(&other).ok();
     fs::write(other.join("kong/plugins/other/more.lua"), "return {}\n").unwrap();
-    refused(&cluster.install(&other), "SIGNATURE_INVALID");
+    cluster.install(&other).fails_with("SIGNATURE_INVALID");
 
-    assert_eq!(cluster.kctl(&["group", "set", "--no-signed-by"]).code, 0);
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), "third", "1.0.0"))
-            .code,
-        0
-    );
+    cluster.kctl(&["group", "set", "--no-signed-by"]).ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "third", "1.0.0"))
+        .ok();
 }
 
 #[test]
 fn an_agent_checks_signatures_whatever_the_control_plane_says() {
     let cluster = Cluster::start(1, 1);
-    let [secret, public] = keys(&cluster, "ours");
-    let [stranger, _] = keys(&cluster, "theirs");
+    let [secret, public] = generate_keys(&cluster, "ours");
+    let [unknown_key, _] = generate_keys(&cluster, "theirs");
     let node = cluster.nodes().remove(0);
     let config = agent_config(&node);
     let key = fs::read_to_string(&public).unwrap();
@@ -95,40 +88,45 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
         format!("signed_by = [{:?}]\n{agent}", key.lines().last().unwrap()),
     )
     .unwrap();
-    // It starts again with the new file.
+
+    // The supervisor restarts the agent with the new file.
     kill(&node["agent_pid"]);
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-    refused(&cluster.install(&plugin), "SIGNATURE_MISSING");
-    sign(&cluster, &plugin, &stranger);
-    refused(&cluster.install(&plugin), "SIGNATURE_KEY_UNKNOWN");
+    cluster.install(&plugin).fails_with("SIGNATURE_MISSING");
+    sign(&cluster, &plugin, &unknown_key);
+    cluster.install(&plugin).fails_with("SIGNATURE_KEY_UNKNOWN");
     sign(&cluster, &plugin, &secret);
-    let installed = cluster.install(&plugin);
-    assert_eq!(installed.code, 0, "{installed:?}");
+    cluster.install(&plugin).ok();
 }
 
 #[test]
-fn no_number_of_other_signatures_displaces_or_keeps_out_an_accepted_one() {
+fn a_full_list_of_signatures_keeps_its_entries_and_admits_an_accepted_key() {
     let cluster = Cluster::start(1, 1);
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
     let upload = |name: &str| {
-        let [secret, public] = keys(&cluster, name);
+        let [secret, public] = generate_keys(&cluster, name);
         sign(&cluster, &plugin, &secret);
         cluster.install(&plugin).ok();
         public
     };
-    let first: Vec<String> = (0..MOST).map(|n| upload(&format!("first-{n}"))).collect();
-    (0..MOST).for_each(|n| drop(upload(&format!("other-{n}"))));
-    for public in &first {
+
+    // Fill the release's list of signatures. Further ones do not displace these.
+    let first_keys: Vec<String> = (0..MOST).map(|n| upload(&format!("first-{n}"))).collect();
+    for n in 0..MOST {
+        upload(&format!("other-{n}"));
+    }
+    for public in &first_keys {
         cluster.kctl(&["group", "set", "--signed-by", public]).ok();
     }
 
-    let [secret, public] = keys(&cluster, "next");
+    // A signature by a key that the group accepts still gets into the full list.
+    let [secret, public] = generate_keys(&cluster, "next");
     cluster
         .kctl(&[
             "group",
             "set",
             "--signed-by",
-            &first[0],
+            &first_keys[0],
             "--signed-by",
             &public,
         ])
@@ -141,11 +139,11 @@ fn no_number_of_other_signatures_displaces_or_keeps_out_an_accepted_one() {
 #[test]
 fn kctl_and_minisign_use_each_others_keys_and_signatures() {
     let cluster = Cluster::start(1, 1);
-    let minisign = |words: &str| {
+    let minisign = |command_line: &str| {
         let mut minisign = std::process::Command::new("minisign");
         KctlOutput::from(
             minisign
-                .args(words.split_whitespace())
+                .args(command_line.split_whitespace())
                 .current_dir(cluster.temp())
                 .output()
                 .unwrap(),
@@ -154,7 +152,7 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
     };
     let path = |name: &str| cluster.temp().join(name).display().to_string();
     minisign("-G -W -p theirs.pub -s theirs.key");
-    keys(&cluster, "ours");
+    generate_keys(&cluster, "ours");
     cluster
         .kctl(&[
             "group",
@@ -168,16 +166,18 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
 
     for name in ["theirs", "ours"] {
         let plugin = plugins::good(cluster.temp(), name, "1.0.0");
-        let signed = cluster.json(&[
+        let report = cluster.json(&[
             "plugin",
             "sign",
             plugin.to_str().unwrap(),
             "--key",
             &path(&format!("{name}.key")),
         ]);
+
+        // minisign verifies kctl's signature, and replaces it with its own, which kctl then accepts.
         fs::write(
             path("statement"),
-            format!("{name} {}\n", signed["digest"].as_str().unwrap()),
+            format!("{name} {}\n", report["digest"].as_str().unwrap()),
         )
         .unwrap();
         minisign(&format!(

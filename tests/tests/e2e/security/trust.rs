@@ -1,4 +1,8 @@
-//! kctl gives no user more rights than Kong does, on a node as Kong's package leaves it. docs/security.md names these tests.
+//! kctl gives no user of a node more rights than Kong does (I26). docs/security.md names these tests.
+//!
+//! The node is set up as by Kong's package: the agent runs as root, Kong's own user owns Kong's
+//! files, and the master runs as either. Each run of the `kong` executable appends `call by UID`
+//! and its environment to a log, from which the tests learn who ran it.
 
 mod boot_gate;
 mod directories;
@@ -15,7 +19,7 @@ use kctl_tests::shapes::{reshape, text};
 
 const PLUGIN: &str = "probe";
 /// Stands for a password.
-const MARKER: &str = "only-for-root";
+const ROOT_SECRET: &str = "only-for-root";
 
 /// A cluster with one packaged node.
 struct Site {
@@ -24,6 +28,7 @@ struct Site {
 }
 
 impl Site {
+    /// Returns `None` if the test must be skipped, because it cannot switch users.
     fn without_agent(master: Master) -> Option<Self> {
         let cluster = can_switch_users().then(|| Cluster::start_with(1, 1, &["--no-restart"]))?;
         Some(Self {
@@ -43,7 +48,7 @@ impl Site {
     }
 
     /// A path in the node's home, which belongs to root.
-    fn at(&self, path: &str) -> PathBuf {
+    fn path(&self, path: &str) -> PathBuf {
         self.kong.home.join(path)
     }
 
@@ -98,7 +103,7 @@ impl Site {
     /// Makes Kong's executable run a line of shell first.
     fn before_each_command(&self, line: &str) {
         let script = std::fs::read_to_string(self.kong.path("kong")).unwrap();
-        let edited = self.at("bin/edited");
+        let edited = self.path("bin/edited");
         write_with_mode(
             &edited,
             &script.replace("\nexec ", &format!("\n{line}\nexec ")),

@@ -1,4 +1,9 @@
 //! `kctl node-agent run` and `copy-to`: Kong and its agent in one container.
+//!
+//! `run` wraps the container's command. It first runs the *boot gate*, which fetches the group's
+//! plugins, and then supervises Kong and the agent. `copy-to` puts kctl on a volume, with a *hook*
+//! for `BASH_ENV` that makes an unchanged Kong image do the same. A [`Pod`] simulates a container
+//! with a directory and environment variables.
 
 mod best_effort;
 mod fallback;
@@ -18,10 +23,21 @@ use kctl_tests::wait::within;
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
+use crate::fixtures::output::assert_contains;
+
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
+/// A public key that has signed no plugin.
+const UNUSED_SIGNING_KEY: &str = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
+
+/// Makes the pod's agent reject every plugin as unsigned.
+fn require_signatures(pod: &mut Pod) {
+    let config = pod.path("agent.toml");
+    fs::write(&config, format!("signed_by = [{UNUSED_SIGNING_KEY:?}]\n")).unwrap();
+    pod.set("KCTL_AGENT_CONFIG", &config);
+}
 
 /// A cluster whose plugin `moody` 1.0.0 is in use.
-fn with_plugin() -> Cluster {
+fn start_with_plugin_in_use() -> Cluster {
     let cluster = Cluster::start(1, 1);
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
@@ -30,10 +46,14 @@ fn with_plugin() -> Cluster {
     cluster
 }
 
-fn until_serves(pod: &Pod, version: &str) {
+fn wait_for_version(pod: &Pod, version: &str) {
     until(&format!("the pod to answer with {version}"), || {
         header(&pod.node, "/r", "x-tried").filter(|served| served == version)
     });
+}
+
+fn has_loaded(pod: &Pod, plugin: &str) -> bool {
+    pod.loaded().unwrap().get(plugin).is_some()
 }
 
 fn node_ids(cluster: &Cluster) -> Vec<Value> {
@@ -45,22 +65,24 @@ fn node_ids(cluster: &Cluster) -> Vec<Value> {
         .collect()
 }
 
-/// A silent node is forgotten too, but later.
-fn until_left(cluster: &Cluster) {
+/// Waits until the pod has deregistered. The limit is short, because later the cluster would
+/// forget a silent node anyway.
+fn wait_until_pod_has_left(cluster: &Cluster) {
     within(Duration::from_secs(10), "the pod's node to leave", || {
         (node_ids(cluster) == ["kong-1"]).then_some(())
     });
 }
 
-fn script(pod: &Pod, name: &str, text: &str) -> String {
+fn write_script(pod: &Pod, name: &str, text: &str) -> String {
     let path = pod.path(name);
     fs::write(&path, format!("#!/usr/bin/env bash\nset -e\n{text}\n")).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     path
 }
 
-/// Does what the entrypoint of Kong's image does, and keeps its environment in the file `environment`.
-fn entrypoint(pod: &Pod) -> String {
+/// Writes a script like the entrypoint of Kong's image, and returns its path. The script saves its
+/// variables to the file `environment`.
+fn write_entrypoint(pod: &Pod) -> String {
     let kong = pod.kong();
     let nginx = pod.path("nginx");
     let start = if std::env::var_os("KCTL_TEST_KONG").is_some() {
@@ -77,11 +99,11 @@ fn entrypoint(pod: &Pod) -> String {
 ln -sfn /dev/stderr "$KONG_PREFIX/logs/error.log"
 exec {start} -p "$KONG_PREFIX""#
     );
-    script(pod, "docker-entrypoint.sh", &text)
+    write_script(pod, "docker-entrypoint.sh", &text)
 }
 
 #[test]
-fn plugins_come_change_and_go_in_one_kong_process() {
+fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
     let cluster = Cluster::start(1, 1);
     let pod = Pod::new(&cluster, "pod");
     let mut container = pod.start(&cluster);
@@ -91,68 +113,74 @@ fn plugins_come_change_and_go_in_one_kong_process() {
         .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
         .ok();
     use_on_route(&cluster, "moody");
-    until_serves(&pod, "1.0.0");
+    wait_for_version(&pod, "1.0.0");
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
         .ok();
-    until_serves(&pod, "2.0.0");
+    wait_for_version(&pod, "2.0.0");
     assert_eq!(pod.view(&cluster).unwrap()["conditions"], json!([]));
 
     // Only the pod has traffic, so only its standard error can show the errors.
     let clients = Clients::of(std::slice::from_ref(&pod.node));
-    let thrown = cluster.install(&plugins::with_code(
+    let output = cluster.install(&plugins::with_code(
         cluster.temp(),
         "moody",
         "3.0.0",
         THROWS,
     ));
-    assert!(thrown.err.contains("pod failed"), "{thrown:?}");
-    thrown.fails_with("PLUGIN_THROWS");
-    until_serves(&pod, "2.0.0");
-    assert!(
-        container
-            .said()
-            .contains("handler.lua:2: attempt to index field 'limits'")
+    assert!(output.err.contains("pod failed"), "{output:?}");
+
+    output.fails_with("PLUGIN_THROWS");
+    wait_for_version(&pod, "2.0.0");
+    assert_contains(
+        &container.said(),
+        "handler.lua:2: attempt to index field 'limits'",
     );
     drop(clients);
 
+    // A release whose workers do not start is rolled back too.
     fs::write(pod.path("prefix/poison"), "").unwrap();
     cluster
         .install(&plugins::poisonable(cluster.temp(), "moody", "4.0.0"))
         .fails_with("this node is poisoned");
-    until_serves(&pod, "2.0.0");
+    wait_for_version(&pod, "2.0.0");
 
     cluster.remove("moody").ok();
     assert_eq!(pod.loaded().unwrap().get("moody"), None);
     assert_eq!(container.master(), master);
     assert_eq!(container.stop("QUIT"), Some(0));
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
 }
 
 #[test]
 fn the_hook_serves_an_init_container_and_then_the_proxy() {
-    let cluster = with_plugin();
+    let cluster = start_with_plugin_in_use();
     cluster
         .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
     let volume = pod.unset("KCTL_DIR").unwrap();
+
+    // Copying twice does no harm.
     for _ in 0..2 {
         cluster.kctl(&["node-agent", "copy-to", &volume]).ok();
     }
     pod.set("BASH_ENV", &format!("{volume}/hook"));
+
     // As in the image, where the logs are links, and with a secret in a file.
     pod.unset("KONG_PROXY_ERROR_LOG");
     fs::write(pod.path("host"), pod.unset("KONG_PG_HOST").unwrap()).unwrap();
     pod.set("KONG_PG_HOST_FILE", &pod.path("host"));
-    let entrypoint = entrypoint(&pod);
+    let entrypoint = write_entrypoint(&pod);
 
-    let other = pod
-        .command(&[&script(&pod, "other.sh", "echo $KONG_PLUGINS")])
+    // The hook leaves other bash scripts alone.
+    let output = pod
+        .command(&[&write_script(&pod, "other.sh", "echo $KONG_PLUGINS")])
         .output()
         .unwrap();
-    assert_eq!(KctlOutput::from(other).ok(), "bundled\n");
+    assert_eq!(KctlOutput::from(output).ok(), "bundled\n");
 
+    // An init container that starts and stops Kong registers no node.
     let kong = pod.kong();
     let wait_for_db =
         format!("export KONG_NGINX_DAEMON=on KONG_PREFIX=$PWD/job; {kong} start; {kong} stop");
@@ -160,9 +188,10 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     assert_eq!(job.exit_code(), Some(0));
     assert_eq!(node_ids(&cluster), ["kong-1"]);
 
+    // The proxy container starts with the plugins, and without kctl's own variables.
     let mut container = pod.spawn(pod.command(&[&entrypoint, "kong", "docker-start"]));
     pod.until_up(&cluster);
-    until_serves(&pod, "1.0.0");
+    wait_for_version(&pod, "1.0.0");
     let environment = fs::read_to_string(pod.path("environment")).unwrap();
     assert!(
         environment.contains("KONG_PLUGINS=bundled,moody,second\n"),
@@ -176,12 +205,8 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     assert!(!environment.contains("BASH_ENV"), "{environment}");
     until("both plugins to be proven", || {
         let plugins = pod.view(&cluster)?["plugins"].as_array()?.clone();
-        (plugins
-            .iter()
-            .filter(|plugin| plugin["stage"] == "Enabled")
-            .count()
-            == 2)
-            .then_some(())
+        let enabled = plugins.iter().filter(|plugin| plugin["stage"] == "Enabled");
+        (enabled.count() == 2).then_some(())
     });
     assert!(
         !container.said().contains("SIGHUP"),
@@ -189,35 +214,32 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     );
 
     let _clients = Clients::of(std::slice::from_ref(&pod.node));
-    let thrown = cluster.install(&plugins::with_code(
+    let output = cluster.install(&plugins::with_code(
         cluster.temp(),
         "moody",
         "2.0.0",
         THROWS,
     ));
-    thrown.fails_with("PLUGIN_THROWS");
+    output.fails_with("PLUGIN_THROWS");
 
     let quit = pod.command(&[kong, "quit", "--wait=1"]).spawn();
     assert_eq!(container.exit_code(), Some(0));
     quit.unwrap().wait().unwrap();
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
 }
 
 #[test]
 fn a_job_gets_the_plugins_and_registers_nothing() {
-    let cluster = with_plugin();
+    let cluster = start_with_plugin_in_use();
     let pod = Pod::new(&cluster, "job");
-    let run = |words: &[&str]| KctlOutput::from(pod.under_run(words).output().unwrap());
+    let run = |args: &[&str]| KctlOutput::from(pod.under_run(args).output().unwrap());
 
     run(&[pod.kong(), "migrations", "up"]).ok();
-    let ran = run(&["sh", "-c", "echo $KONG_PLUGINS $KCTL_JOIN_TOKEN; exit 7"]);
-    assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (7, "bundled,moody\n"),
-        "{ran:?}"
-    );
-    let missing = cluster.temp().join("no-such-command");
-    run(&[missing.to_str().unwrap()]).fails_with("KONG_NOT_FOUND");
+    let output = run(&["sh", "-c", "echo $KONG_PLUGINS $KCTL_JOIN_TOKEN; exit 7"]);
+    assert_eq!(output.code, 7, "{output:?}");
+    assert_eq!(output.out.as_str(), "bundled,moody\n", "{output:?}");
+    let missing_command = cluster.temp().join("no-such-command");
+    run(&[missing_command.to_str().unwrap()]).fails_with("KONG_NOT_FOUND");
     assert_eq!(node_ids(&cluster), ["kong-1"]);
 }
 
@@ -231,11 +253,11 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     let container = pod.start(&cluster);
     let until_repaired = |pod: &Pod, reloads: usize| {
         until("the plugin to be back", || {
-            let prepared = fs::read_to_string(pod.path("prefix/.kong_env")).ok()?;
-            let is_prepared = prepared.contains("bundled,moody") && prepared.contains("/kctl/lua/");
+            let kong_env = fs::read_to_string(pod.path("prefix/.kong_env")).ok()?;
+            let is_prepared = kong_env.contains("bundled,moody") && kong_env.contains("/kctl/lua/");
             let has_reloaded = container.said().matches("(SIGHUP) received").count() >= reloads;
-            let view = pod.view(&cluster)?;
-            let is_healthy = view["ready"] == true && view["plugins"][0]["state"] == "healthy";
+            let node = pod.view(&cluster)?;
+            let is_healthy = node["ready"] == true && node["plugins"][0]["state"] == "healthy";
             let is_loaded = is_healthy && pod.loaded()?.get("moody").is_some();
             (is_prepared && has_reloaded && is_loaded).then_some(())
         });
@@ -244,7 +266,8 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
         (pod.view(&cluster)?["plugins"][0]["stage"] == "Enabled").then_some(())
     });
 
-    // This reload succeeds without the plugin.
+    // A `kong reload` in the container uses the container's variables, which lack kctl's additions.
+    // The first one succeeds without the plugin.
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
     until_repaired(&pod, 1);
 
@@ -258,11 +281,11 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
     until_repaired(&pod, 3);
 
-    let kept = pod
+    let output = pod
         .under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
         .output()
         .unwrap();
-    assert_eq!(KctlOutput::from(kept).ok(), "bundled,moody\n");
+    assert_eq!(KctlOutput::from(output).ok(), "bundled,moody\n");
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
         .ok();

@@ -1,4 +1,5 @@
-//! Machines of an autoscaling group come and go without a person, and start without a majority.
+//! Ephemeral nodes, such as the machines of an autoscaling group. They join and leave without an
+//! approval, and get their plugins as long as any one member answers.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,6 +13,8 @@ use kctl_tests::process::{hold, kill, signal, stop, until_ended};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
+use crate::fixtures::output::assert_contains;
+
 /// An ephemeral node beside the permanent one of the development cluster.
 struct Machine {
     home: PathBuf,
@@ -19,28 +22,30 @@ struct Machine {
 }
 
 impl Machine {
-    /// `keys`: more of them for the agent, as TOML.
+    /// `keys` are further lines for the agent's configuration.
     fn new(cluster: &Cluster, id: &str, keys: &str) -> Self {
         let (home, config) = new_node(cluster, id);
         prepend(&config, &format!("ephemeral = true\n{keys}"));
         Self { home, config }
     }
 
+    /// Replaces a top-level key of the agent's configuration.
     fn set(&self, key: &str, value: &str) {
         let text = fs::read_to_string(&self.config).unwrap();
-        let others = text
+        let other_lines = text
             .lines()
             .filter(|line| !line.starts_with(&format!("{key} =")));
         fs::write(
             &self.config,
             format!(
                 "{key} = {value:?}\n{}",
-                others.collect::<Vec<_>>().join("\n")
+                other_lines.collect::<Vec<_>>().join("\n")
             ),
         )
         .unwrap();
     }
 
+    /// Runs the boot gate, which prepares the plugins before Kong starts.
     fn sync(&self) -> KctlOutput {
         let mut sync = Command::new(kctl_binary());
         sync.args(["node-agent", "sync", "--once", "--wait", "5s", "--config"])
@@ -89,7 +94,7 @@ impl Machine {
     }
 }
 
-fn view(cluster: &Cluster, id: &str) -> Option<Value> {
+fn find_node(cluster: &Cluster, id: &str) -> Option<Value> {
     let nodes: Value =
         serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).unwrap();
     nodes
@@ -101,24 +106,23 @@ fn view(cluster: &Cluster, id: &str) -> Option<Value> {
 }
 
 /// Waits until the node has proven exactly these plugins.
-fn runs(cluster: &Cluster, id: &str, plugins: &[&str]) {
+fn wait_for_plugins(cluster: &Cluster, id: &str, plugins: &[&str]) {
     until(&format!("{id} to run {plugins:?}"), || {
         let nodes: Value =
             serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).ok()?;
         let node = nodes.as_array()?.iter().find(|node| node["id"] == id)?;
-        let proven = node["plugins"]
-            .as_array()?
-            .iter()
-            .map(|p| (p["stage"] == "Enabled").then(|| &p["name"]));
+        let reported = node["plugins"].as_array()?;
+        let names: Vec<_> = reported.iter().map(|plugin| &plugin["name"]).collect();
+        let are_proven = reported.iter().all(|plugin| plugin["stage"] == "Enabled");
         let is_up =
             node["state"] == "Live" && node["kong_state"] == "running" && node["ephemeral"] == true;
-        (is_up && proven.collect::<Option<Vec<_>>>()? == plugins).then_some(())
+        (is_up && are_proven && names == plugins).then_some(())
     });
 }
 
-fn is_forgotten(cluster: &Cluster, id: &str) {
+fn wait_until_forgotten(cluster: &Cluster, id: &str) {
     until(&format!("{id} to be forgotten"), || {
-        view(cluster, id).is_none().then_some(())
+        find_node(cluster, id).is_none().then_some(())
     });
 }
 
@@ -127,7 +131,7 @@ fn install(cluster: &Cluster, name: &str) -> KctlOutput {
 }
 
 #[test]
-fn a_machine_says_goodbye_and_returns_without_what_was_removed_meanwhile() {
+fn a_machine_deregisters_and_returns_with_the_current_plugins() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, "old").ok();
     let machine = Machine::new(&cluster, "auto-1", "");
@@ -135,24 +139,26 @@ fn a_machine_says_goodbye_and_returns_without_what_was_removed_meanwhile() {
 
     let (agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,old");
-    runs(&cluster, "auto-1", &["old"]);
+    wait_for_plugins(&cluster, "auto-1", &["old"]);
 
     // An agent that restarts beside its Kong does not leave.
     agent.stop();
-    assert!(view(&cluster, "auto-1").is_some());
+    assert!(find_node(&cluster, "auto-1").is_some());
     let agent = Daemon::agent(&machine.config);
     agent.until_said("connected");
+
+    // An agent that stops after its Kong does. Neither joining nor leaving adds an audit record.
     machine.stop_kong();
     agent.stop();
-    assert_eq!(view(&cluster, "auto-1"), None);
+    assert_eq!(find_node(&cluster, "auto-1"), None);
     assert_eq!(cluster.kctl(&["audit", "-o", "jsonl"]).ok(), audit);
 
     cluster.remove("old").ok();
-    assert!(install(&cluster, "new").ok().contains("1/1 node "));
+    assert_contains(&install(&cluster, "new").ok(), "1/1 node ");
     // Its token had one use, so it returns with its certificate.
     let (_agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,new");
-    runs(&cluster, "auto-1", &["new"]);
+    wait_for_plugins(&cluster, "auto-1", &["new"]);
 }
 
 #[test]
@@ -163,36 +169,39 @@ fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_anothe
     let machine = Machine::new(&cluster, "auto-1", "");
     machine.set("join_token", token["token"].as_str().unwrap());
     let (agent, _) = machine.boot();
-    runs(&cluster, "auto-1", &["old"]);
+    wait_for_plugins(&cluster, "auto-1", &["old"]);
 
-    // While the first one runs, a namesake gets its plugins, but no rollout takes the word of only one of them.
-    let namesake = Machine::new(&cluster, "namesake", "");
-    namesake.set("node", "auto-1");
-    let (_agent, plugins) = namesake.boot();
+    // A second machine under the same name gets its plugins, and the conflict is reported.
+    let duplicate = Machine::new(&cluster, "namesake", "");
+    duplicate.set("node", "auto-1");
+    let (_agent, plugins) = duplicate.boot();
     assert_eq!(plugins, "bundled,old");
     let is_cloned = || {
-        view(&cluster, "auto-1").unwrap()["conditions"]
+        find_node(&cluster, "auto-1").unwrap()["conditions"]
             .to_string()
             .contains("NODE_ID_IN_USE")
     };
     until("the two to be noticed", || is_cloned().then_some(()));
 
+    // Once the first machine is gone, rollouts reach the second one.
     drop(agent);
     machine.stop_kong();
     install(&cluster, "new").ok();
     cluster.remove("old").ok();
-    assert_eq!(namesake.plugins(), "bundled,new");
+    assert_eq!(duplicate.plugins(), "bundled,new");
 
     // The disk of the first machine is now the image of another.
     machine.set("node", "auto-2");
     machine.sync().ok();
+
     // A Kong that is about to start with the plugin is no reason to reject a configuration.
     cluster
         .kctl(&["config", "set", "new", "header=x-new", "--yes"])
         .ok();
     let (_agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,new");
-    runs(&cluster, "auto-2", &["new"]);
+
+    wait_for_plugins(&cluster, "auto-2", &["new"]);
     let tokens = cluster.json(&["auth", "token", "list"]);
     assert_eq!(
         tokens
@@ -210,17 +219,17 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
     let cluster = Cluster::start(1, 1);
     let machine = Machine::new(&cluster, "auto-1", "forget_after = \"40s\"");
     let (agent, _) = machine.boot();
-    runs(&cluster, "auto-1", &[]);
+    wait_for_plugins(&cluster, "auto-1", &[]);
 
     hold(&agent.pid());
-    let ran = install(&cluster, "probe");
-    assert!(ran.out.contains("loaded on 1/2 nodes"), "{ran:?}");
-    assert!(!ran.out.contains("Safe to attach"), "{ran:?}");
-    ran.fails_with("excused auto-1: silent since");
-    is_forgotten(&cluster, "auto-1");
+    let output = install(&cluster, "probe");
+    assert!(output.out.contains("loaded on 1/2 nodes"), "{output:?}");
+    assert!(!output.out.contains("Safe to attach"), "{output:?}");
+    output.fails_with("excused auto-1: silent since");
+    wait_until_forgotten(&cluster, "auto-1");
 
     signal(&agent.pid(), "CONT");
-    runs(&cluster, "auto-1", &["probe"]);
+    wait_for_plugins(&cluster, "auto-1", &["probe"]);
 }
 
 #[test]
@@ -232,7 +241,10 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
     let members = cluster.members();
     cluster.settle();
 
-    members[1..].iter().for_each(|member| stop(&member["pid"]));
+    // One member of three is enough. None is not.
+    for member in &members[1..] {
+        stop(&member["pid"]);
+    }
     let (_agent, plugins) = first.boot();
     assert_eq!(plugins, "bundled,probe");
 
@@ -240,12 +252,12 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
     third.sync().fails_with("NO_SPEC");
 
     // A member that has restarted alone still knows the last change.
-    let alone = Daemon::member(&cluster.member_config(1));
-    alone.until_said("member is up");
-    assert!(second.sync().ok().contains("probe 1.0.0"));
+    let only_member = Daemon::member(&cluster.member_config(1));
+    only_member.until_said("member is up");
+    assert_contains(&second.sync().ok(), "probe 1.0.0");
 
     let _majority = Daemon::member(&cluster.member_config(2));
-    runs(&cluster, "auto-1", &["probe"]);
+    wait_for_plugins(&cluster, "auto-1", &["probe"]);
 }
 
 #[test]
@@ -261,10 +273,12 @@ fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
     );
     let file = cluster.temp().join("token");
     fs::write(&file, format!("{token}\n")).unwrap();
-    let [own, other, late] = ["own", "other", "late"].map(|id| Machine::new(&cluster, id, ""));
-    [&own, &other, &late]
-        .iter()
-        .for_each(|machine| machine.set("join_token", &token.to_string()));
+    let [same_group, other_group, after_revocation] =
+        ["own", "other", "late"].map(|id| Machine::new(&cluster, id, ""));
+
+    for machine in [&same_group, &other_group, &after_revocation] {
+        machine.set("join_token", &token.to_string());
+    }
 
     stop(&member["pid"]);
     prepend(
@@ -279,10 +293,10 @@ fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
             .contains(&token.id())
             .then_some(())
     });
-    assert!(own.sync().ok().contains("probe 1.0.0"));
+    assert_contains(&same_group.sync().ok(), "probe 1.0.0");
 
-    other.set("group", "eu");
-    other.sync().fails_with("WRONG_GROUPING");
+    other_group.set("group", "eu");
+    other_group.sync().fails_with("WRONG_GROUPING");
     cluster.kctl(&["auth", "token", "revoke", &token.id()]).ok();
-    late.sync().fails_with("TOKEN_REVOKED");
+    after_revocation.sync().fails_with("TOKEN_REVOKED");
 }

@@ -28,34 +28,23 @@ const TIME_LIMIT: &str = "300";
 #[derive(Debug, Default)]
 struct Step {
     commands: String,
-    shown: String,
+    expected: String,
 }
 
-fn steps(markdown: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
+/// Collects the steps from the code blocks of a page.
+fn parse_steps(markdown: &str) -> Vec<Step> {
+    let mut steps = Vec::new();
+    // Every second part between the fences is a code block.
     for block in markdown.split("\n```").skip(1).step_by(2) {
         let (language, body) = block.split_once('\n').unwrap_or((block, ""));
         match language {
-            "sh" => steps.push(Step {
-                commands: format!("{body}\n"),
-                ..Step::default()
-            }),
-            "text" => {
-                steps.last_mut().expect("output follows commands").shown += &format!("{body}\n")
-            }
+            "sh" => add_commands(&mut steps, body),
+            "text" => add_output(&mut steps, body),
             "console" => {
                 for line in body.lines() {
                     match line.strip_prefix("$ ") {
-                        Some(command) => {
-                            steps.push(Step {
-                                commands: format!("{command}\n"),
-                                ..Step::default()
-                            });
-                        }
-                        None => {
-                            steps.last_mut().expect("output follows a command").shown +=
-                                &format!("{line}\n");
-                        }
+                        Some(command) => add_commands(&mut steps, command),
+                        None => add_output(&mut steps, line),
                     }
                 }
             }
@@ -65,39 +54,53 @@ fn steps(markdown: &str) -> Vec<Step> {
     steps
 }
 
-fn line_matches(shown: &str, printed: &str) -> bool {
-    let Some((start, more)) = shown.split_once('…') else {
-        return shown == printed;
+fn add_commands(steps: &mut Vec<Step>, commands: &str) {
+    steps.push(Step {
+        commands: format!("{commands}\n"),
+        ..Step::default()
+    });
+}
+
+fn add_output(steps: &mut [Step], output: &str) {
+    let step = steps.last_mut().expect("output follows commands");
+    step.expected += &format!("{output}\n");
+}
+
+/// Compares one line, in which `…` stands for any text.
+fn line_matches(expected: &str, actual: &str) -> bool {
+    let Some((start, remaining)) = expected.split_once('…') else {
+        return expected == actual;
     };
-    printed.strip_prefix(start).is_some_and(|rest| {
+    actual.strip_prefix(start).is_some_and(|rest| {
         (0..=rest.len())
-            .filter_map(|at| rest.get(at..))
-            .any(|tail| line_matches(more, tail))
+            .filter_map(|skipped| rest.get(skipped..))
+            .any(|tail| line_matches(remaining, tail))
     })
 }
 
-fn lines_match(shown: &[&str], printed: &[&str]) -> bool {
-    match shown {
-        [] => printed.is_empty(),
-        ["…", more @ ..] => (0..=printed.len()).any(|at| lines_match(more, &printed[at..])),
-        [first, more @ ..] => {
-            printed
-                .first()
-                .is_some_and(|line| line_matches(first, line))
-                && lines_match(more, &printed[1..])
+/// Compares lines, of which a lone `…` stands for any number.
+fn lines_match(expected: &[&str], actual: &[&str]) -> bool {
+    match expected {
+        [] => actual.is_empty(),
+        ["…", remaining @ ..] => {
+            (0..=actual.len()).any(|skipped| lines_match(remaining, &actual[skipped..]))
+        }
+        [first, remaining @ ..] => {
+            actual.first().is_some_and(|line| line_matches(first, line))
+                && lines_match(remaining, &actual[1..])
         }
     }
 }
 
 /// Compares the output with the page. White space at the end of a line, and empty lines, do not count.
-fn output_matches(shown: &str, printed: &str) -> bool {
-    let [shown, printed] = [shown, printed].map(|text| {
+fn output_matches(expected: &str, actual: &str) -> bool {
+    let [expected, actual] = [expected, actual].map(|text| {
         text.lines()
             .map(str::trim_end)
             .filter(|line| !line.is_empty())
             .collect::<Vec<_>>()
     });
-    lines_match(&shown, &printed)
+    lines_match(&expected, &actual)
 }
 
 /// A temporary directory that serves as the reader's clone, `HOME` and `TMPDIR`. Dropping it stops its clusters.
@@ -111,9 +114,9 @@ impl Home {
             .expect("a temporary directory");
         // The workers of a real Kong run as another user.
         fs::set_permissions(temp.path(), Permissions::from_mode(0o755)).expect("its mode");
-        let built = temp.path().join("target/debug");
-        fs::create_dir_all(&built).expect("a directory for the executable");
-        symlink(kctl_binary(), built.join("kctl")).expect("a link to the executable");
+        let bin_dir = temp.path().join("target/debug");
+        fs::create_dir_all(&bin_dir).expect("a directory for the executable");
+        symlink(kctl_binary(), bin_dir.join("kctl")).expect("a link to the executable");
         Self(temp)
     }
 
@@ -136,9 +139,10 @@ impl Home {
         command
             .args([TIME_LIMIT, "bash", "-euo", "pipefail", "-c"])
             .arg(format!("exec 2>&1\n{script}"));
-        let kept = ["PATH", "KCTL_TEST_KONG", "KCTL_TEST_PG"];
+        let inherited_variables = ["PATH", "KCTL_TEST_KONG", "KCTL_TEST_PG"];
         command.env_clear().envs(
-            kept.into_iter()
+            inherited_variables
+                .into_iter()
                 .filter_map(|key| Some((key, std::env::var_os(key)?))),
         );
         command
@@ -156,7 +160,7 @@ impl Home {
 impl Drop for Home {
     fn drop(&mut self) {
         for dir in self.clusters() {
-            let _down = Command::new(kctl_binary())
+            let _ = Command::new(kctl_binary())
                 .args(["dev", "down", "--dir"])
                 .arg(dir)
                 .output();
@@ -165,8 +169,8 @@ impl Drop for Home {
 }
 
 /// Runs `setup` and then all steps of `markdown` in one shell, and checks their exit codes and output.
-fn follow(setup: &str, markdown: &str) {
-    let steps = steps(markdown);
+fn assert_page_works(setup: &str, markdown: &str) {
+    let steps = parse_steps(markdown);
     let mut script = setup.to_owned();
     for step in &steps {
         script += &format!(
@@ -179,6 +183,7 @@ fn follow(setup: &str, markdown: &str) {
         1,
         "the page must start one cluster with `{START}`"
     );
+
     if ["KCTL_TEST_KONG", "KCTL_TEST_PG"]
         .into_iter()
         .all(|key| std::env::var_os(key).is_some())
@@ -194,15 +199,15 @@ fn follow(setup: &str, markdown: &str) {
     println!("{out}{err}");
 
     let outputs: Vec<_> = out.split(END_OF_STEP).collect();
-    for (index, (Step { commands, shown }, printed)) in steps.iter().zip(&outputs).enumerate() {
-        let finished = index + 1 < outputs.len();
+    for (index, (Step { commands, expected }, actual)) in steps.iter().zip(&outputs).enumerate() {
+        let has_finished = index + 1 < outputs.len();
         assert!(
-            finished,
-            "exit code {code} (124 is the time limit) from\n{commands}\nprinted:\n{printed}"
+            has_finished,
+            "exit code {code} (124 is the time limit) from\n{commands}\nprinted:\n{actual}"
         );
         assert!(
-            output_matches(shown, printed),
-            "{commands}\nthe page shows:\n{shown}\nprinted:\n{printed}"
+            output_matches(expected, actual),
+            "{commands}\nthe page shows:\n{expected}\nprinted:\n{actual}"
         );
     }
     assert_eq!(code, 0);
@@ -215,14 +220,15 @@ fn follow(setup: &str, markdown: &str) {
 #[test]
 fn getting_started_works_as_printed() {
     if Command::new("curl").arg("--version").output().is_err() {
-        assert!(
-            std::env::var("KCTL_TESTS_STRICT").as_deref() != Ok("1"),
+        assert_ne!(
+            std::env::var("KCTL_TESTS_STRICT").as_deref(),
+            Ok("1"),
             "curl is not installed"
         );
         eprintln!("skipped: curl is not installed");
         return;
     }
-    follow("", PAGE);
+    assert_page_works("", PAGE);
 }
 
 #[test]
@@ -230,8 +236,9 @@ fn readme_example_works_as_printed() {
     let section = README
         .split("\n## ")
         .find(|section| section.starts_with("What it looks like"));
+
     // The README installs kctl before its example.
-    follow(
+    assert_page_works(
         "PATH=$PWD/target/debug:$PATH\n",
         section.expect("the README has an example"),
     );

@@ -1,4 +1,8 @@
 //! Nodes whose configuration comes from the Kong Ingress Controller, which a test double plays.
+//!
+//! The controller turns Kubernetes objects, such as a KongPlugin, into a configuration that it posts
+//! to each pod. kctl cannot delete these objects. So before a pod drops a plugin, kctl names the
+//! `kubectl` command, and waits until the posted configuration no longer uses the plugin.
 
 mod controller;
 
@@ -6,7 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use controller::{
-    admin_address, admin_listen, cluster_plugin, kong_plugin, pods, post, post_whole, until_ready,
+    admin_address, admin_listen, cluster_plugin, kong_plugin, post_config, post_plugins,
+    start_pods, until_ready,
 };
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::process::{hold, signal};
@@ -15,11 +20,15 @@ use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-const DELETE: &str = "kubectl delete kongplugin limits -n shop";
-const DELETE_GLOBAL: &str = "kubectl delete kongclusterplugin everywhere";
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
+
+const DELETE_PLUGIN: &str = "kubectl delete kongplugin limits -n shop";
+const DELETE_CLUSTER_PLUGIN: &str = "kubectl delete kongclusterplugin everywhere";
 const REMOVE: [&str; 5] = ["plugin", "remove", "golden", "--all-nodes", "--yes"];
 
-fn limits() -> Value {
+/// The entity of the KongPlugin that [`DELETE_PLUGIN`] deletes.
+fn limits_object() -> Value {
     kong_plugin("golden", "shop", "limits")
 }
 
@@ -30,46 +39,49 @@ fn install(cluster: &Cluster) {
 }
 
 /// Starts an operation and returns its id.
-fn begin(cluster: &Cluster, command: &[&str], more: &[&str]) -> String {
+fn start_operation(cluster: &Cluster, command: &[&str], extra_args: &[&str]) -> String {
     cluster
-        .kctl(&[command, more, &["--detach"]].concat())
+        .kctl(&[command, extra_args, &["--detach"]].concat())
         .ok()
         .trim()
         .to_owned()
 }
 
-fn begin_install(cluster: &Cluster, plugin: &Path, more: &[&str]) -> String {
-    begin(
+fn start_install(cluster: &Cluster, plugin: &Path, extra_args: &[&str]) -> String {
+    start_operation(
         cluster,
         &["plugin", "install", plugin.to_str().unwrap(), "--all-nodes"],
-        more,
+        extra_args,
     )
 }
 
-/// Waits until the operation has this reason to wait with these words, and returns it.
-fn waits(cluster: &Cluster, id: &str, reason: &str, words: &str) -> Value {
-    until(&format!("{id} to wait with {reason}: {words}"), || {
-        let reasons = cluster.operation(id)["waiting_on"].as_array()?.clone();
-        reasons
-            .into_iter()
-            .find(|w| w["reason"] == reason && text(w, "message").contains(words))
-    })
+/// Waits until the operation waits for `reason`, with `expected_text` in its message. Returns that entry.
+fn wait_for_reason(cluster: &Cluster, id: &str, reason: &str, expected_text: &str) -> Value {
+    until(
+        &format!("{id} to wait with {reason}: {expected_text}"),
+        || {
+            let reasons = cluster.operation(id)["waiting_on"].as_array()?.clone();
+            reasons
+                .into_iter()
+                .find(|w| w["reason"] == reason && text(w, "message").contains(expected_text))
+        },
+    )
 }
 
 #[track_caller]
-fn ends(cluster: &Cluster, id: &str, phase: &str) {
-    let view = cluster.wait_ended(id);
-    assert_eq!(view["phase"], phase, "{view:#}");
+fn assert_ends_as(cluster: &Cluster, id: &str, phase: &str) {
+    let operation = cluster.wait_ended(id);
+    assert_eq!(operation["phase"], phase, "{operation:#}");
 }
 
 /// Starts a removal that pauses after its first pod. Returns its id and the pod that still has the plugin.
 fn remove_from_first(cluster: &Cluster) -> (String, Value) {
-    let id = begin(
+    let id = start_operation(
         cluster,
         &REMOVE,
         &["--waves", "1,100%", "--pause-after", "canary"],
     );
-    waits(cluster, &id, "CANARY_PAUSED", "");
+    wait_for_reason(cluster, &id, "CANARY_PAUSED", "");
     (
         id,
         cluster
@@ -84,8 +96,9 @@ fn in_prefix(pod: &Value, name: &str) -> PathBuf {
     Path::new(text(pod, "prefix")).join(name)
 }
 
-/// Installs a plugin that stops the pod's next reload after the signal, while the old workers still serve.
-fn brake(cluster: &Cluster, pod: &Value) {
+/// Installs a plugin that stalls the pod's next reload while the file `brake` exists. The old
+/// workers still serve meanwhile.
+fn stall_next_reload(cluster: &Cluster, pod: &Value) {
     let code = r#"local prefix, limit = ngx.config.prefix(), os.time() + 20
         repeat
           local brake = io.open(prefix .. "/brake")
@@ -97,7 +110,7 @@ fn brake(cluster: &Cluster, pod: &Value) {
     fs::write(in_prefix(pod, "brake"), "").unwrap();
 }
 
-/// Runs `meanwhile` during the reload that [`brake`] stops.
+/// Runs `meanwhile` during the reload that [`stall_next_reload`] stops.
 fn during_reload(pod: &Value, meanwhile: impl FnOnce()) {
     until("the reload to begin", || {
         in_prefix(pod, "braking").exists().then_some(())
@@ -108,21 +121,25 @@ fn during_reload(pod: &Value, meanwhile: impl FnOnce()) {
 
 #[test]
 fn a_removal_names_the_objects_of_every_pod() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     let first = cluster.node("kong-1");
     let second = cluster.node("kong-2");
     install(&cluster);
-    post(&first, &[limits()]);
-    post(&second, &[limits(), cluster_plugin("golden", "everywhere")]);
+    post_plugins(&first, &[limits_object()]);
+    post_plugins(
+        &second,
+        &[limits_object(), cluster_plugin("golden", "everywhere")],
+    );
     until_served(&cluster.nodes(), Some("1.0.0"));
     cluster
         .install(&plugins::good(cluster.temp(), "golden", "2.0.0"))
         .ok();
     until_served(&cluster.nodes(), Some("2.0.0"));
 
+    // The preview names each object once.
     let dry_run = [&REMOVE[..], &["--dry-run"]].concat();
     let preview = cluster.kctl(&dry_run).ok();
-    for command in [DELETE, DELETE_GLOBAL] {
+    for command in [DELETE_PLUGIN, DELETE_CLUSTER_PLUGIN] {
         assert_eq!(
             preview
                 .lines()
@@ -134,62 +151,66 @@ fn a_removal_names_the_objects_of_every_pod() {
     }
     assert_eq!(
         cluster.json(&dry_run)["preview"]["entities"][0]["delete_command"],
-        DELETE
+        DELETE_PLUGIN
     );
 
+    // The removal waits for each pod in turn, and reloads none until the objects are gone.
     let reloads = || [&first, &second].map(|pod| cluster.hups(pod));
     let before = reloads();
-    let id = begin(&cluster, &REMOVE, &[]);
+    let id = start_operation(&cluster, &REMOVE, &[]);
     assert_eq!(
-        waits(&cluster, &id, "DECLARED_IN_FILE", DELETE)["node"],
+        wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", DELETE_PLUGIN)["node"],
         "kong-1"
     );
-    post(&first, &[]);
-    let both = format!("{DELETE_GLOBAL}; {DELETE}");
+
+    post_plugins(&first, &[]);
+    let both = format!("{DELETE_CLUSTER_PLUGIN}; {DELETE_PLUGIN}");
     assert_eq!(
-        waits(&cluster, &id, "DECLARED_IN_FILE", &both)["node"],
+        wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", &both)["node"],
         "kong-2"
     );
 
     // Tags that are no Kubernetes names never become a command.
-    post(&second, &[kong_plugin("golden", "shop", "limits;more")]);
-    let reason = waits(&cluster, &id, "DECLARED_IN_FILE", "kubectl get kongplugins");
+    post_plugins(&second, &[kong_plugin("golden", "shop", "limits;more")]);
+    let reason = wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", "kubectl get kongplugins");
     assert!(!text(&reason, "message").contains("more"), "{reason}");
     assert_eq!(reloads(), before);
 
-    post(&second, &[]);
-    ends(&cluster, &id, "Succeeded");
+    post_plugins(&second, &[]);
+    assert_ends_as(&cluster, &id, "Succeeded");
     cluster.nodes().iter().for_each(until_ready);
 }
 
 #[test]
 fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     install(&cluster);
     let (id, pod) = remove_from_first(&cluster);
-    post(&pod, &[limits()]);
+    post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.hups(&pod);
 
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
     assert_eq!(
-        waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE)["node"],
+        wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN)["node"],
         pod["id"]
     );
-    assert!(cluster.hups(&pod) == reloads);
+    assert_eq!(cluster.hups(&pod), reloads);
     assert!(cluster.directive(&pod).contains("golden"));
 
-    post(&pod, &[]);
-    ends(&cluster, &id, "Succeeded");
+    post_plugins(&pod, &[]);
+    assert_ends_as(&cluster, &id, "Succeeded");
     until_ready(&pod);
 }
 
 #[test]
 fn a_pod_waits_while_its_configuration_cannot_be_read() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     install(&cluster);
     let (id, pod) = remove_from_first(&cluster);
+
+    // The agent cannot use an Admin API that expects the PROXY protocol.
     reshape(
         &pod,
         &[(
@@ -202,27 +223,28 @@ fn a_pod_waits_while_its_configuration_cannot_be_read() {
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
-    waits(
+    wait_for_reason(
         &cluster,
         &id,
         "NO_ADMIN_API",
         "cannot read the configuration that was posted",
     );
-    assert!(cluster.hups(&pod) == reloads);
+    assert_eq!(cluster.hups(&pod), reloads);
     assert!(cluster.directive(&pod).contains("golden"));
 
     reshape(&pod, &[("admin_listen", &admin_listen(&pod))]);
-    ends(&cluster, &id, "Succeeded");
+    assert_ends_as(&cluster, &id, "Succeeded");
 }
 
 #[test]
 fn a_leftover_stays_while_the_pod_uses_it() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     install(&cluster);
     let (id, pod) = remove_from_first(&cluster);
-    post(&pod, &[limits()]);
+    post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.hups(&pod);
 
+    // The removal ends without this pod, which keeps the plugin as a leftover.
     cluster
         .kctl(&[
             "operation",
@@ -242,12 +264,12 @@ fn a_leftover_stays_while_the_pod_uses_it() {
         cluster
             .json(&["node", "list"])
             .to_string()
-            .contains(DELETE)
+            .contains(DELETE_PLUGIN)
             .then_some(())
     });
     assert_eq!(cluster.hups(&pod), reloads);
 
-    post(&pod, &[]);
+    post_plugins(&pod, &[]);
     until("the leftover to go", || {
         cluster.files(&pod, "golden").is_empty().then_some(())
     });
@@ -257,87 +279,87 @@ fn a_leftover_stays_while_the_pod_uses_it() {
 #[test]
 fn a_pod_gets_the_plugin_back_if_it_is_posted_during_the_reload() {
     // Without an error log, only the Admin API shows what happened.
-    let cluster = pods(1, &[("proxy_error_log", "/dev/null")]);
+    let cluster = start_pods(1, &[("proxy_error_log", "/dev/null")]);
     let pod = cluster.node("kong-1");
     install(&cluster);
-    brake(&cluster, &pod);
+    stall_next_reload(&cluster, &pod);
 
-    let id = begin(&cluster, &REMOVE, &[]);
-    during_reload(&pod, || post(&pod, &[limits()]));
-    waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE);
+    let id = start_operation(&cluster, &REMOVE, &[]);
+    during_reload(&pod, || post_plugins(&pod, &[limits_object()]));
+    wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
     until_ready(&pod);
     until_served(&cluster.nodes(), Some("1.0.0"));
 
-    post(&pod, &[]);
-    ends(&cluster, &id, "Succeeded");
+    post_plugins(&pod, &[]);
+    assert_ends_as(&cluster, &id, "Succeeded");
 }
 
 #[test]
 fn an_aborted_install_waits_for_the_objects() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-    let id = begin_install(
+    let id = start_install(
         &cluster,
         &plugin,
         &["--waves", "1,100%", "--pause-after", "canary"],
     );
-    waits(&cluster, &id, "CANARY_PAUSED", "");
+    wait_for_reason(&cluster, &id, "CANARY_PAUSED", "");
     let pod = cluster
         .nodes()
         .into_iter()
         .find(|pod| cluster.directive(pod).contains("golden"))
         .unwrap();
-    post(&pod, &[limits()]);
+    post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.hups(&pod);
 
     cluster.kctl(&["operation", "abort", &id, "--detach"]).ok();
-    waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE);
+    wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
     assert_eq!(cluster.hups(&pod), reloads);
 
-    post(&pod, &[]);
-    ends(&cluster, &id, "Aborted");
+    post_plugins(&pod, &[]);
+    assert_ends_as(&cluster, &id, "Aborted");
     until_ready(&pod);
 }
 
 #[test]
 fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
-    let cluster = pods(1, &[]);
+    let cluster = start_pods(1, &[]);
     let pod = cluster.node("kong-1");
-    brake(&cluster, &pod);
+    stall_next_reload(&cluster, &pod);
     fs::write(in_prefix(&pod, "poison"), "").unwrap();
 
     // The controller's retry succeeds before the agent sees that the reload failed.
-    let id = begin_install(
+    let id = start_install(
         &cluster,
         &plugins::poisonable(cluster.temp(), "golden", "1.0.0"),
         &[],
     );
     during_reload(&pod, || hold(&pod["agent_pid"]));
-    post(&pod, &[limits()]);
+    post_plugins(&pod, &[limits_object()]);
     let reloads = cluster.hups(&pod);
     signal(&pod["agent_pid"], "CONT");
 
-    waits(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE);
-    assert!(cluster.hups(&pod) == reloads);
+    wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
+    assert_eq!(cluster.hups(&pod), reloads);
     assert!(cluster.directive(&pod).contains("golden"));
 
-    post(&pod, &[]);
-    ends(&cluster, &id, "Failed");
+    post_plugins(&pod, &[]);
+    assert_ends_as(&cluster, &id, "Failed");
     assert!(!cluster.directive(&pod).contains("golden"));
     until_ready(&pod);
 }
 
 #[test]
 fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
-    let cluster = pods(2, &[]);
+    let cluster = start_pods(2, &[]);
     let good = |version| plugins::good(cluster.temp(), "golden", version);
     // The bake outlasts the 10 seconds for which a node may be unready.
-    let id = begin_install(
+    let id = start_install(
         &cluster,
         &good("1.0.0"),
         &["--waves", "1,100%", "--bake", "12s", "--probe", "GET /r"],
     );
-    ends(&cluster, &id, "Succeeded");
+    assert_ends_as(&cluster, &id, "Succeeded");
 
     let until_reported = |ready: bool| {
         until(&format!("all pods to report ready: {ready}"), || {
@@ -349,32 +371,32 @@ fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
                 .then_some(())
         })
     };
-    cluster.nodes().iter().for_each(|pod| post(pod, &[]));
+
+    // Give the pods a configuration, and then an empty one, which makes them unready again.
+    for pod in &cluster.nodes() {
+        post_plugins(pod, &[]);
+    }
     until_reported(true);
-    cluster
-        .nodes()
-        .iter()
-        .for_each(|pod| post_whole(pod, &json!({ "_format_version": "3.0" })));
+    for pod in &cluster.nodes() {
+        post_config(pod, &json!({ "_format_version": "3.0" }));
+    }
     until_reported(false);
 
-    let id = begin_install(
+    let id = start_install(
         &cluster,
         &good("2.0.0"),
         &["--waves", "1,100%", "--bake", "1h"],
     );
-    let view = cluster.wait_ended(&id);
-    assert_eq!(
-        [&view["phase"], &view["error"]["code"]],
-        ["Failed", "NOT_READY"],
-        "{view:#}"
-    );
+    let operation = cluster.wait_ended(&id);
+    assert_eq!(operation["phase"], "Failed", "{operation:#}");
+    assert_eq!(operation["error"]["code"], "NOT_READY", "{operation:#}");
 }
 
 #[test]
-fn posted_configurations_are_only_shown() {
-    let cluster = pods(1, &[]);
+fn posted_configurations_can_be_listed_but_not_changed() {
+    let cluster = start_pods(1, &[]);
     install(&cluster);
-    post(&cluster.node("kong-1"), &[limits()]);
+    post_plugins(&cluster.node("kong-1"), &[limits_object()]);
 
     let set = [
         "config",
@@ -385,13 +407,14 @@ fn posted_configurations_are_only_shown() {
         "r",
         "-y",
     ];
+
     for command in [&set[..], &["group", "set", "--own-config"]] {
-        let ran = cluster.kctl(command);
-        assert!(ran.code == 6, "{ran:?}");
-        assert!(ran.err.contains("CONFIG_UNSUPPORTED"), "{ran:?}");
-        assert!(ran.err.contains("KongPlugin"), "{ran:?}");
+        let output = cluster.kctl(command);
+        assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+        assert!(output.err.contains("CONFIG_UNSUPPORTED"), "{output:?}");
+        assert!(output.err.contains("KongPlugin"), "{output:?}");
     }
-    assert!(cluster.kctl(&["config", "list"]).ok().contains("golden"));
+    assert_contains(&cluster.kctl(&["config", "list"]).ok(), "golden");
 }
 
 #[test]
@@ -406,27 +429,27 @@ fn kctl_leaves_the_controllers_entities_in_a_database_alone() {
         text(&node, "admin"),
         text(&entities()[0], "id")
     );
+
+    // Tag the entity as the controller would.
     assert_eq!(
         request(
             Method::PATCH,
             &url,
-            Some(json!({ "tags": limits()["tags"] }))
+            Some(json!({ "tags": limits_object()["tags"] }))
         )
         .unwrap()
         .0,
         200
     );
 
-    assert!(
-        cluster
-            .kctl(&[&REMOVE[..], &["--dry-run"]].concat())
-            .ok()
-            .contains(DELETE)
+    assert_contains(
+        &cluster.kctl(&[&REMOVE[..], &["--dry-run"]].concat()).ok(),
+        DELETE_PLUGIN,
     );
-    let id = begin(&cluster, &REMOVE, &[]);
-    waits(&cluster, &id, "DECLARED_IN_FILE", DELETE);
+    let id = start_operation(&cluster, &REMOVE, &[]);
+    wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", DELETE_PLUGIN);
     assert_eq!(entities().len(), 1);
 
     assert_eq!(request(Method::DELETE, &url, None).unwrap().0, 204);
-    ends(&cluster, &id, "Succeeded");
+    assert_ends_as(&cluster, &id, "Succeeded");
 }

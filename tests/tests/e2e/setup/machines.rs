@@ -1,4 +1,7 @@
 //! `kctl cluster init` and `kctl node init`, on empty machines without systemd.
+//!
+//! Each machine is a set of namespaces with its own `/etc` and `/var/lib`. Machine N has the host
+//! name `mN` and the address 10.99.0.N, and `machines.sh(N, …)` runs a shell command on it as root.
 
 use std::collections::BTreeSet;
 
@@ -8,29 +11,33 @@ use kctl_tests::machines::Source::{Archive, CargoInstall};
 use kctl_tests::until;
 use serde_json::Value;
 
-const FIRST: &str = "kctl cluster init --address 10.99.0.1";
+use crate::fixtures::output::assert_contains;
+
+const INIT_FIRST_MEMBER: &str = "kctl cluster init --address 10.99.0.1";
 const MEMBER: &str = "kctl-control-plane";
 const AGENT: &str = "kctl-node-agent";
 const CONF: &str = "/etc/kong/kong.conf";
 
-fn json(machines: &Machines, n: u8, line: &str) -> Value {
-    serde_json::from_str(&machines.sh(n, &format!("{line} -o json")).ok()).unwrap()
+fn sh_json(machines: &Machines, machine: u8, command: &str) -> Value {
+    serde_json::from_str(&machines.sh(machine, &format!("{command} -o json")).ok()).unwrap()
 }
 
 /// The printed line that starts with `start`.
-fn line(printed: &str, start: &str) -> String {
-    printed
+fn find_line(stdout: &str, start: &str) -> String {
+    stdout
         .lines()
         .map(str::trim)
-        .find(|line| line.starts_with(start))
+        .find(|command| command.starts_with(start))
         .unwrap()
         .to_owned()
 }
 
-fn token(line: &str) -> &str {
-    line.split_whitespace().last().unwrap()
+/// The join token at the end of a printed command.
+fn token_of(command: &str) -> &str {
+    command.split_whitespace().last().unwrap()
 }
 
+/// The kinds of the steps that an `init` reports.
 fn actions(report: &Value) -> Vec<&str> {
     report["steps"]
         .as_array()
@@ -42,22 +49,22 @@ fn actions(report: &Value) -> Vec<&str> {
 
 /// Checks that the command fails with `code`, and leaves the machine as it was.
 #[track_caller]
-fn rejected(machines: &Machines, n: u8, line: &str, code: &str) {
-    let before = machines.footprint(n);
-    machines.sh(n, line).fails_with(code);
-    assert_eq!(machines.footprint(n), before, "{line}");
+fn assert_rejected(machines: &Machines, machine: u8, command: &str, code: &str) {
+    let before = machines.footprint(machine);
+    machines.sh(machine, command).fails_with(code);
+    assert_eq!(machines.footprint(machine), before, "{command}");
 }
 
-fn stop(machines: &Machines, n: u8, program: &str) {
-    let pid = machines.processes(n, program).remove(0);
-    machines.sh(n, &format!("kill {pid}")).ok();
+fn stop_daemon(machines: &Machines, machine: u8, program: &str) {
+    let pid = machines.processes(machine, program).remove(0);
+    machines.sh(machine, &format!("kill {pid}")).ok();
     until("the daemon to end", || {
-        (machines.sh(n, &format!("test -e /proc/{pid}")).code != 0).then_some(())
+        (machines.sh(machine, &format!("test -e /proc/{pid}")).code != 0).then_some(())
     });
 }
 
 #[test]
-fn the_printed_lines_lead_from_empty_machines_to_a_proven_plugin() {
+fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
     let Some(machines) = Machines::boot(&[CargoInstall, Archive, Archive, Archive, Archive]) else {
         return;
     };
@@ -67,26 +74,27 @@ fn the_printed_lines_lead_from_empty_machines_to_a_proven_plugin() {
     machines.start_kong(5, CONF);
 
     // Two members join at the same time. Machine 3 is a member and a node.
-    let printed = machines.sh(1, FIRST).ok();
-    let member = line(&printed, "kctl cluster init");
-    let node = line(&printed, "kctl node init");
+    let stdout = machines.sh(1, INIT_FIRST_MEMBER).ok();
+    let join_member = find_line(&stdout, "kctl cluster init");
+    let join_node = find_line(&stdout, "kctl node init");
     assert!(
-        printed.contains("nothing restarts kctl-control-plane"),
-        "{printed}"
+        stdout.contains("nothing restarts kctl-control-plane"),
+        "{stdout}"
     );
+
     std::thread::scope(|threads| {
-        for (n, line) in [
-            (2, &member),
-            (3, &member),
-            (3, &node),
-            (4, &node),
-            (5, &node),
+        for (machine, command) in [
+            (2, &join_member),
+            (3, &join_member),
+            (3, &join_node),
+            (4, &join_node),
+            (5, &join_node),
         ] {
-            threads.spawn(move || machines.sh(n, line).ok());
+            threads.spawn(move || machines.sh(machine, command).ok());
         }
     });
 
-    let members = json(machines, 1, "kctl cluster members");
+    let members = sh_json(machines, 1, "kctl cluster members");
     let voters = members
         .as_array()
         .unwrap()
@@ -98,55 +106,56 @@ fn the_printed_lines_lead_from_empty_machines_to_a_proven_plugin() {
     assert_eq!(
         addresses,
         [1, 2, 3]
-            .map(|n| format!("https://10.99.0.{n}:7101"))
+            .map(|machine| format!("https://10.99.0.{machine}:7101"))
             .into()
     );
 
-    let installed = machines.sh(
+    let output = machines.sh(
         1,
         "cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes",
     );
     assert!(
-        format!("{}{}", installed.out, installed.err).contains("is loaded on 3/3 nodes"),
-        "{installed:?}"
+        format!("{}{}", output.out, output.err).contains("is loaded on 3/3 nodes"),
+        "{output:?}"
     );
-    for n in 3..=5 {
+
+    for machine in 3..=5 {
         assert_eq!(
-            json(machines, 1, &format!("kctl node get m{n}"))["state"],
+            sh_json(machines, 1, &format!("kctl node get m{machine}"))["state"],
             "Live"
         );
-        assert!(
-            machines
-                .sh(n, &format!("grep ^plugins {CONF}"))
-                .ok()
-                .contains("stamp")
+        assert_contains(
+            &machines.sh(machine, &format!("grep ^plugins {CONF}")).ok(),
+            "stamp",
         );
     }
 
-    for n in 1..=3 {
-        let pid = machines.processes(n, MEMBER).remove(0);
+    // Members run as their own user. No token stays in a file, and no file is readable by all.
+    for machine in 1..=3 {
+        let pid = machines.processes(machine, MEMBER).remove(0);
         let owners = machines
             .sh(
-                n,
+                machine,
                 &format!("stat -c %U /proc/{pid} /var/lib/kctl-control-plane"),
             )
             .ok();
         assert_eq!(owners, "kctl\nkctl\n");
     }
-    let secrets = format!(
+
+    let grep_for_tokens = format!(
         "grep -rlsF -e {} -e {} /etc/kctl /var/lib /var/log || true",
-        token(&member),
-        token(&node)
+        token_of(&join_member),
+        token_of(&join_node)
     );
-    for n in 1..=5 {
-        assert_eq!(machines.sh(n, &secrets).ok(), "");
+    for machine in 1..=5 {
+        assert_eq!(machines.sh(machine, &grep_for_tokens).ok(), "");
     }
-    let readable = "find ~/.config /var/log/kctl* /etc/kctl -type f -perm /o=r";
-    assert_eq!(machines.sh(1, readable).ok(), "");
+    let find_readable_files = "find ~/.config /var/log/kctl* /etc/kctl -type f -perm /o=r";
+    assert_eq!(machines.sh(1, find_readable_files).ok(), "");
 
     // A Kong that starts right after the command has its group's plugins.
     machines.install_kong(2, CONF);
-    assert!(actions(&json(machines, 2, &node)).contains(&"prepare"));
+    assert!(actions(&sh_json(machines, 2, &join_node)).contains(&"prepare"));
     machines
         .sh(
             2,
@@ -155,27 +164,37 @@ fn the_printed_lines_lead_from_empty_machines_to_a_proven_plugin() {
         .ok();
 
     // A repeat keeps edits, files and processes.
-    for (n, line, program) in [(1, FIRST, MEMBER), (2, &member, MEMBER), (4, &node, AGENT)] {
+    for (machine, command, program) in [
+        (1, INIT_FIRST_MEMBER, MEMBER),
+        (2, &join_member, MEMBER),
+        (4, &join_node, AGENT),
+    ] {
         machines
             .sh(
-                n,
+                machine,
                 "for file in /etc/kctl/*.toml; do echo '# mine' >>$file; done",
             )
             .ok();
-        let before = (machines.footprint(n), machines.processes(n, program));
-        assert_eq!(actions(&json(machines, n, line))[0], "wait");
+        let before = (
+            machines.footprint(machine),
+            machines.processes(machine, program),
+        );
+        assert_eq!(actions(&sh_json(machines, machine, command))[0], "wait");
         assert_eq!(
-            (machines.footprint(n), machines.processes(n, program)),
+            (
+                machines.footprint(machine),
+                machines.processes(machine, program)
+            ),
             before
         );
     }
 
-    // After a reboot the same lines start the daemons again, even if their tokens no longer count.
-    for (n, line, program) in [(2, &member, MEMBER), (4, &node, AGENT)] {
-        let id = token(line).parse::<Token>().unwrap().id();
+    // After a reboot the same commands start the daemons again, even with revoked tokens.
+    for (machine, command, program) in [(2, &join_member, MEMBER), (4, &join_node, AGENT)] {
+        let id = token_of(command).parse::<Token>().unwrap().id();
         machines.sh(1, &format!("kctl auth token revoke {id}")).ok();
-        stop(machines, n, program);
-        assert!(actions(&json(machines, n, line)).contains(&"start"));
+        stop_daemon(machines, machine, program);
+        assert!(actions(&sh_json(machines, machine, command)).contains(&"start"));
     }
 }
 
@@ -186,58 +205,63 @@ fn a_member_that_cannot_be_set_up_leaves_the_machine_unchanged() {
     };
     let machines = &machines;
 
-    let as_nobody = format!("setpriv --reuid 65534 --regid 65534 --clear-groups {FIRST}");
-    rejected(machines, 1, &as_nobody, "ROOT_REQUIRED");
+    let as_nobody =
+        format!("setpriv --reuid 65534 --regid 65534 --clear-groups {INIT_FIRST_MEMBER}");
+    assert_rejected(machines, 1, &as_nobody, "ROOT_REQUIRED");
     for host in ["10.99.0.2", "10.99.0.1:7101", "fd00::zz", "::"] {
-        rejected(
+        assert_rejected(
             machines,
             1,
             &format!("kctl cluster init --address {host}"),
             "ADDRESS_INVALID",
         );
     }
-    rejected(
+    assert_rejected(
         machines,
         1,
-        &format!("{FIRST} --join-token ''"),
+        &format!("{INIT_FIRST_MEMBER} --join-token ''"),
         "TOKEN_MISTYPED",
     );
 
-    let empty = machines.footprint(1);
-    let planned = json(machines, 1, &format!("{FIRST} --dry-run"));
-    assert_eq!(machines.footprint(1), empty);
-    let done = json(machines, 1, FIRST);
-    assert_eq!(planned["steps"], done["steps"]);
-    let member = done["member_command"].as_str().unwrap();
-    let node = done["node_command"].as_str().unwrap();
+    // A dry run shows the steps of the real run.
+    let footprint = machines.footprint(1);
+    let plan = sh_json(machines, 1, &format!("{INIT_FIRST_MEMBER} --dry-run"));
+    assert_eq!(machines.footprint(1), footprint);
+    let report = sh_json(machines, 1, INIT_FIRST_MEMBER);
+    assert_eq!(plan["steps"], report["steps"]);
+    let join_member = report["member_command"].as_str().unwrap();
+    let join_node = report["node_command"].as_str().unwrap();
 
-    let expired = machines.sh(1, "kctl cluster token create --ttl 1ms").ok();
-    rejected(machines, 2, &expired, "TOKEN_EXPIRED");
-    rejected(
+    // A second member needs a valid token for members, and a reachable cluster.
+    let expired_join = machines.sh(1, "kctl cluster token create --ttl 1ms").ok();
+    assert_rejected(machines, 2, &expired_join, "TOKEN_EXPIRED");
+    assert_rejected(
         machines,
         2,
-        &format!("{} --dry-run", expired.trim()),
+        &format!("{} --dry-run", expired_join.trim()),
         "TOKEN_EXPIRED",
     );
-    rejected(
+    assert_rejected(
         machines,
         2,
-        &format!("kctl cluster init --join-token {}", token(node)),
+        &format!("kctl cluster init --join-token {}", token_of(join_node)),
         "TOKEN_WRONG_PURPOSE",
     );
+
     machines.hosts.cut(1);
-    rejected(machines, 2, member, "UNREACHABLE");
+    assert_rejected(machines, 2, join_member, "UNREACHABLE");
     machines.hosts.mend(1);
 
-    // Kong has port 8000.
+    // A member takes three consecutive ports, and Kong has port 8000.
     machines.start_kong(3, CONF);
-    rejected(
+    assert_rejected(
         machines,
         3,
         "kctl cluster init --address 127.0.0.1 --port 7998",
         "ADDRESS_IN_USE",
     );
 
+    // A host name must resolve. Once it is set up, a member keeps its cluster and its address.
     machines
         .sh(
             3,
@@ -250,8 +274,8 @@ fn a_member_that_cannot_be_set_up_leaves_the_machine_unchanged() {
             "echo 10.99.0.3 m3.test >>/etc/hosts; kctl cluster init --address m3.test --port 7201",
         )
         .ok();
-    rejected(machines, 3, member, "another cluster");
-    rejected(
+    assert_rejected(machines, 3, join_member, "another cluster");
+    assert_rejected(
         machines,
         3,
         "kctl cluster init --address 10.99.0.3",
@@ -265,41 +289,45 @@ fn a_repeat_continues_after_a_failure() {
         return;
     };
     let machines = &machines;
-    for n in [1, 2] {
+    for machine in [1, 2] {
         machines
-            .sh(n, &format!("ip address add fd00::{n}/64 dev eth0 nodad"))
+            .sh(
+                machine,
+                &format!("ip address add fd00::{machine}/64 dev eth0 nodad"),
+            )
             .ok();
     }
     let first = "kctl cluster init --address fd00::1";
     machines.sh(1, first).ok();
 
     // The first attempt uses up the token.
-    let member = machines.sh(1, "kctl cluster token create").ok();
+    let join_member = machines.sh(1, "kctl cluster token create").ok();
     machines
-        .sh(2, &format!("touch /etc/kctl; {member}"))
+        .sh(2, &format!("touch /etc/kctl; {join_member}"))
         .fails_with("SETUP_FAILED");
     machines.sh(2, "rm /etc/kctl").ok();
     assert_eq!(
-        json(machines, 2, member.trim())["address"],
+        sh_json(machines, 2, join_member.trim())["address"],
         "https://[fd00::2]:7101"
     );
-    rejected(
+    assert_rejected(
         machines,
         2,
         "kctl cluster init --address fd00::2",
         "ALREADY_SET_UP",
     );
 
+    // A repeat also restores a lost login.
     machines.sh(1, "rm ~/.config/kctl/config.toml").ok();
     machines
         .sh(1, &format!("{first}; kctl cluster members"))
         .ok();
 
     // The daemon's own error ends the wait.
-    stop(machines, 2, MEMBER);
-    let broken = "sed -i '1a sealing_key_file = \"/etc/kctl/missing\"' /etc/kctl/member.toml";
+    stop_daemon(machines, 2, MEMBER);
+    let break_config = "sed -i '1a sealing_key_file = \"/etc/kctl/missing\"' /etc/kctl/member.toml";
     machines
-        .sh(2, &format!("{broken}; {member}"))
+        .sh(2, &format!("{break_config}; {join_member}"))
         .fails_with("exited: sealing_key_file /etc/kctl/missing");
 }
 
@@ -309,52 +337,58 @@ fn a_node_that_the_cluster_rejects_can_join_once_that_is_corrected() {
         return;
     };
     let machines = &machines;
-    let done = json(machines, 1, FIRST);
-    let node = machines
+    let report = sh_json(machines, 1, INIT_FIRST_MEMBER);
+    let join_node = machines
         .sh(1, "kctl node token create --group eu --uses 9")
         .ok();
-    let node = node.trim();
+    let join_node = join_node.trim();
 
-    rejected(machines, 2, node, "KONG_NOT_FOUND");
+    // Kong must be installed, and a kong.conf in an unusual place must be named.
+    assert_rejected(machines, 2, join_node, "KONG_NOT_FOUND");
     machines.start_kong(2, "/opt/edge.conf");
-    rejected(machines, 2, node, "KONG_NOT_LOCATED");
-    let member = token(done["member_command"].as_str().unwrap());
-    rejected(
+    assert_rejected(machines, 2, join_node, "KONG_NOT_LOCATED");
+    let member = token_of(report["member_command"].as_str().unwrap());
+    assert_rejected(
         machines,
         2,
         &format!("kctl node init --conf /opt/edge.conf --join-token {member}"),
         "TOKEN_WRONG_PURPOSE",
     );
 
-    let empty = machines.footprint(2);
-    let named = format!("{node} --conf /opt/edge.conf");
+    let footprint = machines.footprint(2);
+    let join_with_conf = format!("{join_node} --conf /opt/edge.conf");
     assert_eq!(
-        json(machines, 2, &format!("{named} --dry-run"))["kong"]["prefix"],
+        sh_json(machines, 2, &format!("{join_with_conf} --dry-run"))["kong"]["prefix"],
         "/usr/local/kong"
     );
-    assert_eq!(machines.footprint(2), empty);
+    assert_eq!(machines.footprint(2), footprint);
+
+    // The token is for the group eu.
     machines
-        .sh(2, &named.replace(" --group eu", ""))
+        .sh(2, &join_with_conf.replace(" --group eu", ""))
         .fails_with("WRONG_GROUPING");
-    machines.sh(2, &named).ok();
-    rejected(
+    machines.sh(2, &join_with_conf).ok();
+    assert_rejected(
         machines,
         2,
-        &format!("{named} --name other"),
+        &format!("{join_with_conf} --name other"),
         "ALREADY_SET_UP",
     );
 
+    // The name of another node is rejected. The machine can then join under its own.
     machines.start_kong(3, CONF);
     machines
-        .sh(3, &format!("{node} --name m2"))
+        .sh(3, &format!("{join_node} --name m2"))
         .fails_with("kctl node approve m2");
-    assert_eq!(json(machines, 3, node)["node"], "m3");
+    assert_eq!(sh_json(machines, 3, join_node)["node"], "m3");
 
     let other = "kctl cluster init --address 10.99.0.3";
-    rejected(
+    assert_rejected(
         machines,
         2,
-        json(machines, 3, other)["node_command"].as_str().unwrap(),
+        sh_json(machines, 3, other)["node_command"]
+            .as_str()
+            .unwrap(),
         "another cluster",
     );
 }
@@ -365,14 +399,16 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
         return;
     };
     let machines = &machines;
-    machines.sh(1, FIRST).ok();
-    let node = machines
+    machines.sh(1, INIT_FIRST_MEMBER).ok();
+    let join_node = machines
         .sh(1, "kctl node token create --uses unlimited")
         .ok();
     machines.start_kong(2, CONF);
     machines.start_kong(3, CONF);
 
-    machines.sh(2, &format!("{} --ephemeral", node.trim())).ok();
+    machines
+        .sh(2, &format!("{} --ephemeral", join_node.trim()))
+        .ok();
     let config = machines
         .sh(
             2,
@@ -383,6 +419,7 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
     assert!(!config.contains("node ="), "{config}");
     assert!(config.contains("mode 600"), "{config}");
 
+    // Copy the agent's files to machine 3. tar exits with 1 if a file changed while it was read.
     let image = "tar -C / -f $SHARED/image";
     machines
         .sh(
@@ -399,7 +436,7 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
         )
         .ok();
     until("both nodes to be live", || {
-        let nodes = json(machines, 1, "kctl node list");
+        let nodes = sh_json(machines, 1, "kctl node list");
         let live = nodes
             .as_array()?
             .iter()
@@ -414,10 +451,10 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
         return;
     };
     let machines = &machines;
-    let reloads = |n| {
+    let conf_and_reload_count = |machine| {
         machines
             .sh(
-                n,
+                machine,
                 &format!("cat {CONF}; grep -c SIGHUP /usr/local/kong/logs/error.log"),
             )
             .ok()
@@ -426,6 +463,8 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
                    echo \"package = 'acme' version = '1.0-1' source = { url = 'file:///acme' } \
                    build = { type = 'builtin', modules = { acme = 'acme.lua' } }\" >lib/acme-1.0-1.rockspec; \
                    kctl plugin install ./stamp ./lib --nginx 'nginx_http_lua_shared_dict=stamp 1m' --set-nginx --local";
+
+    // Both machines have a plugin from `--local`; the second one in a directory of its own.
     machines.start_kong(1, CONF);
     machines.start_kong(2, CONF);
     machines.sh(1, install).ok();
@@ -433,27 +472,27 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
         .sh(2, "cd; kctl plugin new other; KCTL_LOCAL_DIR=/opt/mine kctl plugin install ./other --local")
         .ok();
     assert_eq!(machines.processes(1, "kctl"), [""; 0]);
-    let before = [1, 2].map(reloads);
+    let before = [1, 2].map(conf_and_reload_count);
 
-    // Root on the first machine is logged in.
-    let join = line(&machines.sh(1, FIRST).ok(), "kctl node init");
-    rejected(
+    // Root on the first machine is logged in, so `node init` adopts the plugin by itself.
+    let join = find_line(&machines.sh(1, INIT_FIRST_MEMBER).ok(), "kctl node init");
+    assert_rejected(
         machines,
         1,
         &join.replace(" init", " init --ephemeral"),
         "ALREADY_SET_UP",
     );
-    assert!(actions(&json(machines, 1, &join)).contains(&"take-over"));
-    let adopted = json(machines, 1, "kctl plugin get stamp");
-    assert_eq!(
-        (&adopted["stage"], &adopted["set_nginx"]),
-        (&"Enabled".into(), &true.into())
-    );
-    assert_eq!(adopted["modules"][0]["path"], "acme.lua");
+    assert!(actions(&sh_json(machines, 1, &join)).contains(&"take-over"));
+
+    let plugin = sh_json(machines, 1, "kctl plugin get stamp");
+    assert_eq!(plugin["stage"], "Enabled");
+    assert_eq!(plugin["set_nginx"], true);
+    assert_eq!(plugin["modules"][0]["path"], "acme.lua");
     machines
         .sh(1, "kctl plugin list --local")
         .fails_with("AGENT_RUNNING");
-    assert_eq!(reloads(1), before[0]);
+    assert_eq!(conf_and_reload_count(1), before[0]);
+
     machines
         .sh(
             1,
@@ -461,7 +500,8 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
         )
         .ok();
 
-    assert!(machines.sh(2, &join).ok().contains("kctl node adopt m2"));
+    // On the second machine it only suggests the adoption.
+    assert_contains(&machines.sh(2, &join).ok(), "kctl node adopt m2");
     machines
         .sh(
             1,
@@ -473,11 +513,12 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
         .fails_with("kctl node adopt m2 other");
     machines.sh(1, "kctl node adopt m2").ok();
     assert_eq!(
-        json(machines, 1, "kctl plugin get other")["stage"],
+        sh_json(machines, 1, "kctl plugin get other")["stage"],
         "Enabled"
     );
-    assert_eq!(reloads(2), before[1]);
-    stop(machines, 2, AGENT);
+    assert_eq!(conf_and_reload_count(2), before[1]);
+
+    stop_daemon(machines, 2, AGENT);
     machines
         .sh(2, "kctl plugin list --local")
         .fails_with("AGENT_RUNNING");
@@ -490,6 +531,8 @@ fn a_node_copies_the_local_plugins_of_kongs_user() {
     };
     let machines = &machines;
     machines.install_kong(1, CONF);
+
+    // Kong's user, `daemon`, installs a plugin with `--local` into its home.
     machines
         .sh(1, "mkdir /opt/home; chown -R daemon: /opt/home /etc/kong /usr/local/kong \"$SHARED/datastore\"")
         .ok();
@@ -507,18 +550,23 @@ fn a_node_copies_the_local_plugins_of_kongs_user() {
         .ok();
     let conf = machines.sh(1, &format!("cat {CONF}")).ok();
 
+    // The agent runs as root, so it works on a copy in a directory of its own.
     machines
-        .sh(1, &line(&machines.sh(1, FIRST).ok(), "kctl node init"))
+        .sh(
+            1,
+            &find_line(&machines.sh(1, INIT_FIRST_MEMBER).ok(), "kctl node init"),
+        )
         .ok();
     machines
         .sh(1, "grep -x 'lua_dir = \"/opt/kctl\"' /etc/kctl/agent.toml")
         .ok();
     assert_eq!(
-        json(machines, 1, "kctl plugin get stamp")["stage"],
+        sh_json(machines, 1, "kctl plugin get stamp")["stage"],
         "Enabled"
     );
     assert_eq!(machines.sh(1, &format!("cat {CONF}")).ok(), conf);
 
+    // After the next change, Kong no longer needs the user's directory.
     machines
         .sh(
             1,
@@ -531,6 +579,7 @@ fn a_node_copies_the_local_plugins_of_kongs_user() {
             .ok(),
         ""
     );
+
     machines
         .sh(1, &format!("rm -r /opt/home; ! grep /opt/home {CONF}"))
         .ok();

@@ -1,4 +1,5 @@
-//! An outage of Kong's database is one problem, and no fault of a release.
+//! An outage of Kong's database during a change. Operations wait for its end, the status reports it
+//! as one problem, and the errors that it causes do not count against a release.
 
 use std::fs;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use kctl_tests::shapes::{text, until_served};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-use super::{PLUGIN, Shop, access, clients, install, problem};
+use super::{LiveRoute, PLUGIN, access_phase, find_problem, install, start_clients};
 
 const OUTAGE: &str = "DATABASE_UNREACHABLE";
 
@@ -18,12 +19,12 @@ const OUTAGE: &str = "DATABASE_UNREACHABLE";
 struct Database {
     relay: Option<Relay>,
     directory: PathBuf,
-    /// Exists during an outage.
-    away: PathBuf,
+    /// Where `directory` is moved during an outage.
+    moved_directory: PathBuf,
 }
 
 impl Database {
-    fn with_cluster(nodes: usize) -> (Self, Cluster) {
+    fn start_with_cluster(nodes: usize) -> (Self, Cluster) {
         let server = std::env::var("KCTL_TEST_KONG").and(std::env::var("KCTL_TEST_PG"));
         let (relay, cluster) = match server {
             Ok(server) => {
@@ -49,32 +50,32 @@ impl Database {
             Self {
                 relay,
                 directory,
-                away: cluster.temp().join("away"),
+                moved_directory: cluster.temp().join("away"),
             },
             cluster,
         )
     }
 
-    fn cut(&self) {
+    fn disconnect(&self) {
         self.relay.iter().for_each(Relay::cut);
-        fs::rename(&self.directory, &self.away).unwrap();
+        fs::rename(&self.directory, &self.moved_directory).unwrap();
     }
 
-    fn mend(&self) {
-        fs::rename(&self.away, &self.directory).unwrap();
+    fn reconnect(&self) {
+        fs::rename(&self.moved_directory, &self.directory).unwrap();
         self.relay.iter().for_each(Relay::mend);
     }
 
     /// A handler that throws during an outage, like one that looks up credentials.
     fn dependent_code(&self) -> String {
-        access(&format!(
+        access_phase(&format!(
             "local f = io.open('{}') if f then f:close() error('no credentials') end",
-            self.away.display()
+            self.moved_directory.display()
         ))
     }
 }
 
-fn begin(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> String {
+fn start_install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> String {
     install(cluster, version, code, &[flags, &["--detach"]].concat()).ok();
     text(&cluster.newest_operation(), "id").to_owned()
 }
@@ -90,11 +91,11 @@ fn codes(problems: &Value) -> Vec<&str> {
 
 #[test]
 fn a_bake_under_traffic_waits_and_blames_no_plugin() {
-    let (database, cluster) = Database::with_cluster(2);
-    let shop = Shop::on(cluster, "");
-    let cluster = &shop.cluster;
-    let clients = clients(&cluster.nodes());
-    let id = begin(
+    let (database, cluster) = Database::start_with_cluster(2);
+    let route = LiveRoute::on_cluster(cluster, "");
+    let cluster = &route.cluster;
+    let clients = start_clients(&cluster.nodes());
+    let id = start_install(
         cluster,
         "1.1.0",
         &database.dependent_code(),
@@ -102,7 +103,7 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     );
     cluster.waits_for(&id, "BAKING");
 
-    database.cut();
+    database.disconnect();
     cluster.waits_for(&id, OUTAGE);
     let before = clients.fewest_requests();
     until("requests during the outage", || {
@@ -110,9 +111,10 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     });
     assert!(!clients.take_errors().is_empty());
     until("both nodes to report it", || {
-        problem(cluster, OUTAGE).filter(|item| item["nodes"][1].is_string())
+        find_problem(cluster, OUTAGE).filter(|item| item["nodes"][1].is_string())
     });
     assert_eq!(codes(&cluster.json(&["status"])["attention"]), [OUTAGE]);
+
     let doctor = cluster.kctl(&["doctor"]);
     assert!(doctor.out.contains("Postgres at"), "{doctor:?}");
     assert!(!doctor.out.contains(PLUGIN), "{doctor:?}");
@@ -120,52 +122,55 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
         .kctl(&["config", "set", PLUGIN, "header=x-other", "-y"])
         .fails_with(OUTAGE);
 
-    database.mend();
+    database.reconnect();
     cluster.waits_for(&id, "BAKING");
     cluster.promote(&id);
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
 }
 
 #[test]
-fn a_bad_release_still_fails_and_rollbacks_and_removals_go_on() {
-    let (database, cluster) = Database::with_cluster(2);
-    let shop = Shop::on(cluster, "");
-    let cluster = &shop.cluster;
-    let _clients = clients(&cluster.nodes());
+fn a_bad_upgrade_a_rollback_and_a_removal_continue_after_an_outage() {
+    let (database, cluster) = Database::start_with_cluster(2);
+    let route = LiveRoute::on_cluster(cluster, "");
+    let cluster = &route.cluster;
+    let _clients = start_clients(&cluster.nodes());
 
-    database.cut();
-    let id = begin(cluster, "1.1.0", &access("error('boom')"), &[]);
+    // An upgrade waits for the database, and is then judged as usual.
+    database.disconnect();
+    let id = start_install(cluster, "1.1.0", &access_phase("error('boom')"), &[]);
     cluster.waits_for(&id, OUTAGE);
-    database.mend();
+    database.reconnect();
     assert_eq!(cluster.wait_ended(&id)["error"]["code"], "PLUGIN_THROWS");
 
-    let id = begin(cluster, "1.2.0", "", &["--bake", "1h"]);
+    // A rollback waits and continues.
+    let id = start_install(cluster, "1.2.0", "", &["--bake", "1h"]);
     cluster.waits_for(&id, "BAKING");
-    database.cut();
+    database.disconnect();
     cluster.kctl(&["operation", "abort", &id, "--detach"]).ok();
     cluster.waits_for(&id, OUTAGE);
-    database.mend();
+    database.reconnect();
     cluster.wait_ended(&id);
     until_served(&cluster.nodes(), Some("1.0.0"));
 
-    database.cut();
+    // So does a removal.
+    database.disconnect();
     cluster
         .kctl(&["plugin", "remove", PLUGIN, "--all-nodes", "-y", "--detach"])
         .ok();
     let id = text(&cluster.newest_operation(), "id").to_owned();
     cluster.waits_for(&id, OUTAGE);
-    database.mend();
+    database.reconnect();
     assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
 }
 
 #[test]
 fn a_local_install_fails_at_its_deadline_and_names_the_database() {
-    let (database, cluster) = Database::with_cluster(1);
+    let (database, cluster) = Database::start_with_cluster(1);
     let kong = LoneKong::of(cluster);
     kong.install(&plugins::good(kong.temp(), PLUGIN, "1.0.0"))
         .ok();
 
-    database.cut();
+    database.disconnect();
     assert_eq!(codes(&kong.json(&["status"])["attention"]), [OUTAGE]);
     let doctor: Value = serde_json::from_str(&kong.kctl(&["doctor", "-o", "json"]).out).unwrap();
     assert_eq!(codes(&doctor["findings"])[0], OUTAGE);
@@ -179,6 +184,6 @@ fn a_local_install_fails_at_its_deadline_and_names_the_database() {
     ])
     .fails_with("the database was not back");
 
-    database.mend();
+    database.reconnect();
     kong.install(&upgrade).ok();
 }

@@ -1,30 +1,34 @@
-//! Configurations and removals, which reach all nodes at once.
+//! The traffic check for changes without a canary: a configuration, or the deletion of one in a
+//! removal, reaches all nodes at once. kctl watches afterwards, and undoes a harmful change.
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::plugins;
 use kctl_tests::shapes::{attach, reshape, until_served};
 
-use super::{PLUGIN, Shop, access, clients, install, until_all_answer};
+use super::{LiveRoute, PLUGIN, access_phase, install, start_clients, until_all_answer};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
-const MOODS: &str = "if conf.header == 'x-throws' then return conf.limits.minute end \
+/// Code that misbehaves for certain values of the configuration field `header`.
+const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute end \
                      if conf.header == 'x-fails' then return kong.response.exit(500) end \
                      if conf.header == 'x-denies' then return kong.response.exit(403) end";
 
-/// A shop whose configuration of the plugin kctl manages.
-fn configured(nodes: usize) -> Shop {
-    let shop = Shop::open(nodes, &access(MOODS));
-    let id = shop
+/// Starts a cluster in which kctl manages the plugin's configuration.
+fn start_with_managed_config(nodes: usize) -> LiveRoute {
+    let route = LiveRoute::start(nodes, &access_phase(MISBEHAVES_BY_CONFIG));
+    let id = route
         .cluster
-        .entities(&shop.cluster.nodes()[0], PLUGIN)
+        .entities(&route.cluster.nodes()[0], PLUGIN)
         .unwrap()[0]["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    shop.cluster.kctl(&["config", "adopt", &id, "-y"]).ok();
-    shop
+    route.cluster.kctl(&["config", "adopt", &id, "-y"]).ok();
+    route
 }
 
-fn set(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
+fn set_header(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
     cluster.kctl(
         &[
             &[
@@ -44,7 +48,7 @@ fn set(cluster: &Cluster, header: &str, flags: &[&str]) -> KctlOutput {
 
 #[test]
 fn a_configuration_that_throws_or_fails_requests_is_undone() {
-    let Shop { cluster, .. } = &configured(2);
+    let LiveRoute { cluster, .. } = &start_with_managed_config(2);
     // The attempts follow each other so closely that the agent reports their errors as one series.
     for node in cluster.nodes() {
         reshape(
@@ -56,17 +60,18 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
         );
     }
     until_all_answer(&cluster.nodes(), 200);
-    let _clients = clients(&cluster.nodes());
+    let _clients = start_clients(&cluster.nodes());
+
     // The errors of an attempt that was undone do not count as old ones.
     for (header, code) in [
         ("x-throws", "PLUGIN_THROWS"),
         ("x-throws", "PLUGIN_THROWS"),
         ("x-fails", "ERRORS_ROSE"),
     ] {
-        let ran = set(cluster, header, &[]);
-        assert!(ran.code == 3, "{ran:?}");
-        assert!(ran.err.contains("↺ Undone"), "{ran:?}");
-        assert!(ran.err.contains(code), "{ran:?}");
+        let output = set_header(cluster, header, &[]);
+        assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+        assert!(output.err.contains("↺ Undone"), "{output:?}");
+        assert!(output.err.contains(code), "{output:?}");
         assert_eq!(
             cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap()[0]["config"]["header"],
             "x-tried"
@@ -77,59 +82,66 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
 
 #[test]
 fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
-    let Shop { cluster, upstream } = &configured(1);
-    let _clients = clients(&cluster.nodes());
-    let denied = set(cluster, "x-denies", &[]).ok();
-    assert!(denied.starts_with('▲'), "{denied}");
-    assert!(denied.contains("were 4xx"), "{denied}");
-    assert!(denied.contains("kctl config undo"), "{denied}");
+    let LiveRoute { cluster, upstream } = &start_with_managed_config(1);
+    let _clients = start_clients(&cluster.nodes());
+    // Denying requests may be the purpose of the change, so kctl only warns.
+    let stdout = set_header(cluster, "x-denies", &[]).ok();
+    assert!(stdout.starts_with('▲'), "{stdout}");
+    assert!(stdout.contains("were 4xx"), "{stdout}");
+    assert!(stdout.contains("kctl config undo"), "{stdout}");
 
-    let undone = cluster.kctl(&["config", "undo", "-y"]).ok();
-    assert!(undone.starts_with('✔'), "{undone}");
-    assert!(undone.contains("requests, no errors"), "{undone}");
+    let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
+    assert!(stdout.starts_with('✔'), "{stdout}");
+    assert!(stdout.contains("requests, no errors"), "{stdout}");
 
     // The upstream closes its connections without an answer.
-    let started = set(cluster, "x-other", &["--detach"]);
+    let started = set_header(cluster, "x-other", &["--detach"]);
     upstream.fail("", "");
     started.ok();
-    let newest = kctl_tests::until("the end of the watch", || {
-        let newest = cluster.json(&["config", "history"])["revisions"]
+    let revision = kctl_tests::until("the end of the watch", || {
+        let revision = cluster.json(&["config", "history"])["revisions"]
             .as_array()?
             .last()?
             .clone();
-        (newest["applied"] == true && newest["watching"] == false).then_some(newest)
+        (revision["applied"] == true && revision["watching"] == false).then_some(revision)
     });
-    assert!(newest["undo_to"].is_null(), "{newest:#}");
+    assert!(revision["undo_to"].is_null(), "{revision:#}");
     assert!(
-        newest["checked"].as_str().unwrap().contains("were 5xx"),
-        "{newest:#}"
+        revision["checked"].as_str().unwrap().contains("were 5xx"),
+        "{revision:#}"
     );
 }
 
 #[test]
 fn without_the_check_a_harmful_configuration_stays() {
-    let Shop { cluster, .. } = &configured(1);
-    let _clients = clients(&cluster.nodes());
-    assert!(
-        set(cluster, "x-fails", &["--no-traffic-check"])
-            .ok()
-            .contains("not checked (--no-traffic-check)")
+    let LiveRoute { cluster, .. } = &start_with_managed_config(1);
+    let _clients = start_clients(&cluster.nodes());
+    assert_contains(
+        &set_header(cluster, "x-fails", &["--no-traffic-check"]).ok(),
+        "not checked (--no-traffic-check)",
     );
     until_all_answer(&cluster.nodes(), 500);
 }
 
 #[test]
 fn changes_that_make_another_plugin_throw_are_taken_back() {
-    let Shop { cluster, .. } = &Shop::open(2, &access("kong.ctx.shared.user = { id = 1 }"));
-    let needy = "function Handler:log() return kong.ctx.shared.user.id end";
+    let LiveRoute { cluster, .. } =
+        &LiveRoute::start(2, &access_phase("kong.ctx.shared.user = { id = 1 }"));
+    // `needy` reads a value that the first plugin stores. Removing or renaming that value breaks it.
+    let dependent_code = "function Handler:log() return kong.ctx.shared.user.id end";
     cluster
-        .install(&plugins::with_code(cluster.temp(), "needy", "1.0.0", needy))
+        .install(&plugins::with_code(
+            cluster.temp(),
+            "needy",
+            "1.0.0",
+            dependent_code,
+        ))
         .ok();
     attach(cluster, "needy");
-    let _clients = clients(&cluster.nodes());
+    let _clients = start_clients(&cluster.nodes());
 
     let removal = cluster.remove(PLUGIN);
-    assert!(removal.code == 3, "{removal:?}");
+    assert_eq!(removal.code, exit_code::OPERATION_FAILED, "{removal:?}");
     assert!(
         removal.err.contains("without moody, needy began to throw"),
         "{removal:?}"
@@ -141,7 +153,7 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
     );
     until_served(&cluster.nodes(), Some("1.0.0"));
     kctl_tests::until("the errors to end", || {
-        super::problem(cluster, "PLUGIN_THROWS")
+        super::find_problem(cluster, "PLUGIN_THROWS")
             .is_none()
             .then_some(())
     });
@@ -149,14 +161,9 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
     install(
         cluster,
         "2.0.0",
-        &access("kong.ctx.shared.who = { id = 1 }"),
+        &access_phase("kong.ctx.shared.who = { id = 1 }"),
         &[],
     )
     .fails_with("with moody 2.0.0, needy began to throw");
-    assert!(
-        cluster
-            .remove("needy")
-            .ok()
-            .contains(" requests, no errors")
-    );
+    assert_contains(&cluster.remove("needy").ok(), " requests, no errors");
 }

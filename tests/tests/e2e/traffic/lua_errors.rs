@@ -10,13 +10,16 @@ use kctl_tests::shapes::{attach, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-use super::{clients, hups, install, problem};
+use super::{find_problem, install, reload_counts, start_clients};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::{assert_contains, wait_for_status};
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
-const WORDS: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
+/// The error that [`THROWS`] causes.
+const LUA_ERROR: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
 
 /// A cluster with the plugin on a route. No proxy has had a request yet.
-fn configured(nodes: usize) -> Cluster {
+fn start_without_requests(nodes: usize) -> Cluster {
     let cluster = Cluster::start_with(1, nodes, &["--no-restart"]);
     let first = install(&cluster, "1.0.0", "", &[]);
     assert!(
@@ -29,112 +32,125 @@ fn configured(nodes: usize) -> Cluster {
     cluster
 }
 
-fn in_use(nodes: usize) -> Cluster {
-    let cluster = configured(nodes);
+/// Like [`start_without_requests`], once every proxy serves the route.
+fn start_serving(nodes: usize) -> Cluster {
+    let cluster = start_without_requests(nodes);
     until_served(&cluster.nodes(), Some("1.0.0"));
     cluster
 }
 
-fn throwing(cluster: &Cluster) -> Option<Value> {
-    problem(cluster, "PLUGIN_THROWS")
+fn throwing_problem(cluster: &Cluster) -> Option<Value> {
+    find_problem(cluster, "PLUGIN_THROWS")
 }
 
-fn until_throwing(cluster: &Cluster, nodes: usize) -> Value {
+fn wait_for_errors_on(cluster: &Cluster, nodes: usize) -> Value {
     until("the errors to show", || {
-        throwing(cluster).filter(|item| item["nodes"].as_array().unwrap().len() == nodes)
+        throwing_problem(cluster).filter(|item| item["nodes"].as_array().unwrap().len() == nodes)
     })
 }
 
 #[test]
 fn a_release_that_throws_stops_at_the_node_with_traffic() {
-    // The other nodes get no request: one would make them count as busy from their agent's next sample.
-    let cluster = configured(3);
+    // Send no request to the other nodes: even one would make them count as having traffic.
+    let cluster = start_without_requests(3);
     until_served(&cluster.nodes()[2..], Some("1.0.0"));
-    let _clients = clients(&cluster.nodes()[2..]);
+    let _clients = start_clients(&cluster.nodes()[2..]);
     until("the node with traffic to come first", || {
         let plan: Value =
             serde_json::from_str(&install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).out)
                 .ok()?;
+        // Step 2 is the first wave that enables the release.
         (plan["steps"][2]["nodes"][0]["node"] == cluster.nodes()[2]["id"]).then_some(())
     });
 
-    let before = hups(&cluster);
-    let faults = [
+    let before = reload_counts(&cluster);
+    // Errors on every request, on every tenth, after the response, and in a timer.
+    let faulty_handlers = [
         THROWS,
         "local n = 0 function Handler:access(conf) n = n + 1 return n % 10 == 0 and conf.limits.minute end",
         "function Handler:log(conf) return conf.limits.minute end",
         "function Handler:access(conf) ngx.timer.at(0, function() return conf.limits.minute end) end",
     ];
-    for (minor, code) in faults.iter().enumerate() {
-        let ran = install(&cluster, &format!("2.{minor}.0"), code, &[]);
-        assert!(ran.code == 3, "{code}: {ran:?}");
-        assert!(ran.err.contains("PLUGIN_THROWS"), "{code}: {ran:?}");
-        assert!(ran.err.contains(WORDS), "{code}: {ran:?}");
-        assert!(!ran.err.contains("opensesame"), "{ran:?}");
+
+    for (minor, code) in faulty_handlers.iter().enumerate() {
+        let output = install(&cluster, &format!("2.{minor}.0"), code, &[]);
+        assert_eq!(
+            output.code,
+            exit_code::OPERATION_FAILED,
+            "{code}: {output:?}"
+        );
+        assert!(output.err.contains("PLUGIN_THROWS"), "{code}: {output:?}");
+        assert!(output.err.contains(LUA_ERROR), "{code}: {output:?}");
+        // The clients' URLs contain this secret.
+        assert!(!output.err.contains("opensesame"), "{output:?}");
     }
 
+    // Only the canary reloaded: twice for each release.
     assert_eq!(
-        hups(&cluster),
-        [before[0], before[1], before[2] + 2 * faults.len()]
+        reload_counts(&cluster),
+        [before[0], before[1], before[2] + 2 * faulty_handlers.len()]
     );
+
     let canary = &cluster.nodes()[2];
     let log = fs::read_to_string(Path::new(text(canary, "prefix")).join("logs/error.log")).unwrap();
-    let by_agent = log
+    let signals_from_agent = log
         .matches(&format!("(SIGHUP) received from {},", canary["agent_pid"]))
         .count();
     assert_eq!(
-        by_agent,
-        1 + 2 * faults.len(),
+        signals_from_agent,
+        1 + 2 * faulty_handlers.len(),
         "no install and no rollback waits for `kong reload`"
     );
     until_served(&cluster.nodes(), Some("1.0.0"));
-    assert_eq!(throwing(&cluster), None);
+    assert_eq!(throwing_problem(&cluster), None);
 }
 
 #[test]
 fn only_new_errors_of_the_plugin_itself_count() {
-    let cluster = in_use(1);
+    let cluster = start_serving(1);
     let other = plugins::with_code(
         cluster.temp(),
         "angry",
         "1.0.0",
         "function Handler:log() error('not moody') end",
     );
-    assert_eq!(cluster.install(&other).code, 0);
+    cluster.install(&other).ok();
     attach(&cluster, "angry");
+
     // Waiting for the route left some 404s in the log. Among few requests, they would make the upstream's 502s look new.
-    let _clients = clients(&cluster.nodes());
-    until_throwing(&cluster, 1);
+    let _clients = start_clients(&cluster.nodes());
+    wait_for_errors_on(&cluster, 1);
 
-    let logs = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
-    let ran = install(&cluster, "1.1.0", logs, &["--bake", "1s"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains(" requests, no errors; "), "{ran:?}");
-    assert!(ran.out.contains("no bake"), "{ran:?}");
+    // Neither the other plugin's errors count, nor an error that the plugin catches and logs.
+    let logs_caught_error = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
+    let output = install(&cluster, "1.1.0", logs_caught_error, &["--bake", "1s"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains(" requests, no errors; "), "{output:?}");
+    assert!(output.out.contains("no bake"), "{output:?}");
 
-    let ran = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains("not checked"), "{ran:?}");
-    until("its errors to show", || {
-        cluster.kctl(&["status"]).out.contains(WORDS).then_some(())
-    });
-    let ran = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
-    assert!(ran.code == 0, "{ran:?}");
+    // Nor does an error that the former release had too, even on another line.
+    let output = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("not checked"), "{output:?}");
+    wait_for_status(&cluster, LUA_ERROR);
+    let output = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        ran.out.contains("that the former release had too"),
-        "{ran:?}"
+        output.out.contains("that the former release had too"),
+        "{output:?}"
     );
+
     let fix = install(&cluster, "1.4.0", "", &[]);
-    assert!(fix.code == 0, "{fix:?}");
+    assert_eq!(fix.code, 0, "{fix:?}");
     assert!(fix.out.contains(" requests, no errors"), "{fix:?}");
 }
 
 #[test]
 fn later_errors_show_with_the_command_that_ends_them() {
     let cluster = Cluster::start(1, 3);
-    let picky =
+    let throws_on_bad_config =
         "function Handler:access(conf) return conf.header == 'x-bad' and conf.limits.minute end";
-    assert_eq!(install(&cluster, "1.0.0", picky, &[]).code, 0);
+    install(&cluster, "1.0.0", throws_on_bad_config, &[]).ok();
     use_on_route(&cluster, "cors");
     let set = |value| {
         cluster
@@ -143,22 +159,26 @@ fn later_errors_show_with_the_command_that_ends_them() {
     };
     set("header=x-tried");
     let _clients = Clients::of(&cluster.nodes());
+
+    // Checks that the status suggests this command, and that running it ends the errors.
     let run_fix = |expected: &str| {
-        assert_eq!(until_throwing(&cluster, 3)["fix"], expected);
+        assert_eq!(wait_for_errors_on(&cluster, 3)["fix"], expected);
         let doctor = cluster.kctl(&["doctor"]);
-        assert!(doctor.code != 0, "{doctor:?}");
-        assert!(doctor.out.contains(WORDS), "{doctor:?}");
+        assert_ne!(doctor.code, 0, "{doctor:?}");
+        assert!(doctor.out.contains(LUA_ERROR), "{doctor:?}");
         assert!(!doctor.out.contains("healthy"), "{doctor:?}");
-        let ran = cluster.kctl(
-            &expected
-                .split(' ')
-                .skip(1)
-                .chain(["-y"])
-                .collect::<Vec<_>>(),
-        );
-        assert_eq!(ran.code, 0, "{ran:?}");
+
+        cluster
+            .kctl(
+                &expected
+                    .split(' ')
+                    .skip(1)
+                    .chain(["-y"])
+                    .collect::<Vec<_>>(),
+            )
+            .ok();
         until("the errors to end", || {
-            throwing(&cluster).is_none().then_some(())
+            throwing_problem(&cluster).is_none().then_some(())
         });
     };
 
@@ -169,11 +189,9 @@ fn later_errors_show_with_the_command_that_ends_them() {
     set("header=x-bad");
     run_fix("kctl config undo");
 
-    assert_eq!(
-        install(&cluster, "2.0.0", THROWS, &["--no-traffic-check"]).code,
-        0
-    );
+    install(&cluster, "2.0.0", THROWS, &["--no-traffic-check"]).ok();
     run_fix("kctl plugin undo moody --all-nodes");
+    // The undo of a harmful release starts on all nodes at once.
     let undo = cluster.newest_operation();
     let starts: Vec<_> = undo["steps"][2]["nodes"]
         .as_array()
@@ -186,7 +204,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
 
 #[test]
 fn probes_check_a_quiet_route() {
-    let cluster = in_use(2);
+    let cluster = start_serving(2);
     let guard = "function Handler:access() local get = kong.request.get_header \
                  return kong.response.exit(get('apikey') == 'opensesame' and get('host') == 'shop.test' and 200 or 401) end";
     let probe = [
@@ -198,15 +216,17 @@ fn probes_check_a_quiet_route() {
         "apikey: opensesame",
     ];
 
-    let ran = install(&cluster, "1.1.0", guard, &probe[..2]);
-    assert!(ran.code == 3, "{ran:?}");
-    assert!(ran.err.contains("PROBE_FAILED"), "{ran:?}");
-    assert!(ran.err.contains("got status 401"), "{ran:?}");
-    let ran = install(&cluster, "1.1.0", guard, &probe);
-    assert!(ran.code == 0, "{ran:?}");
+    // The probe needs its host and its header to pass, and the header's value is never shown.
+    let output = install(&cluster, "1.1.0", guard, &probe[..2]);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(output.err.contains("PROBE_FAILED"), "{output:?}");
+    assert!(output.err.contains("got status 401"), "{output:?}");
+
+    let output = install(&cluster, "1.1.0", guard, &probe);
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        ran.out.contains("no traffic seen; 2 probes passed"),
-        "{ran:?}"
+        output.out.contains("no traffic seen; 2 probes passed"),
+        "{output:?}"
     );
     assert!(
         !cluster
@@ -215,35 +235,34 @@ fn probes_check_a_quiet_route() {
             .contains("opensesame")
     );
 
-    let late = "function Handler:log(conf) return conf.limits.minute end";
-    let ran = install(
+    // A probe with the expected status still reveals an error in the log phase.
+    let throws_in_log_phase = "function Handler:log(conf) return conf.limits.minute end";
+    let output = install(
         &cluster,
         "1.2.0",
-        late,
+        throws_in_log_phase,
         &["--probe", "GET /r", "--probe-status", "502"],
     );
-    assert!(ran.code == 3, "{ran:?}");
-    assert!(ran.err.contains(WORDS), "{ran:?}");
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(output.err.contains(LUA_ERROR), "{output:?}");
 }
 
 #[test]
-fn the_result_says_what_the_logs_allow_to_check() {
-    let cluster = in_use(1);
+fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
+    let cluster = start_serving(1);
     let node = &cluster.nodes()[0];
     reshape(node, &[("proxy_access_log", "off")]);
-    let _clients = clients(&cluster.nodes());
-    let ran = install(&cluster, "1.1.0", "", &[]);
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.out.contains(" requests, no errors"), "{ran:?}");
+    let _clients = start_clients(&cluster.nodes());
+    let output = install(&cluster, "1.1.0", "", &[]);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains(" requests, no errors"), "{output:?}");
 
     reshape(node, &[("proxy_error_log", "/dev/null")]);
-    let ran = install(&cluster, "1.2.0", THROWS, &[]);
-    assert!(ran.out.contains("cannot read the error log"), "{ran:?}");
-    assert!(!ran.out.contains("no errors"), "{ran:?}");
+    let output = install(&cluster, "1.2.0", THROWS, &[]);
     assert!(
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("ERROR_LOG_UNREADABLE")
+        output.out.contains("cannot read the error log"),
+        "{output:?}"
     );
+    assert!(!output.out.contains("no errors"), "{output:?}");
+    assert_contains(&cluster.kctl(&["status"]).out, "ERROR_LOG_UNREADABLE");
 }

@@ -1,4 +1,5 @@
-//! Releases that load, throw nothing, and still harm clients.
+//! Releases that load and throw no Lua error, but still harm clients: with 5xx or 4xx responses,
+//! slow requests, crashing workers or growing memory.
 
 use std::fs;
 
@@ -8,33 +9,42 @@ use kctl_tests::shapes::{reshape, text, until_served};
 use kctl_tests::until;
 use serde_json::json;
 
-use super::{Shop, access, clients, hups, install, problem, until_all_answer};
+use super::{
+    LiveRoute, access_phase, find_problem, install, reload_counts, start_clients, until_all_answer,
+};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
 const FAILS: &str = "kong.log.err('no backend for ', kong.request.get_query_arg('key')) return kong.response.exit(500)";
 const DENIES: &str = "return kong.response.exit(401)";
 const CRASHES: &str = "if math.random(5) == 1 then os.execute('kill -9 ' .. ngx.worker.pid()) end";
-/// A busy machine slows all nodes down, which would explain a slow release. So these tests watch until it is clear.
-const PATIENT: [&str; 3] = ["--no-lint", "--bake", "10m"];
+/// On a busy machine all nodes are slow, which can hide a slow release. A long bake lets kctl
+/// watch until the evidence is clear.
+const LONG_BAKE: [&str; 3] = ["--no-lint", "--bake", "10m"];
 
 #[track_caller]
-fn assert_rolled_back(ran: &KctlOutput, words: &[&str]) {
-    let first = ran
+fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
+    let summary = output
         .err
         .lines()
         .find(|line| line.starts_with(['↺', '✖']))
         .unwrap_or_default();
-    assert!(ran.code == 3, "{ran:?}");
-    assert!(first.contains("Rolled back"), "{ran:?}");
-    assert!(first.contains("run moody 1.0.0"), "{ran:?}");
-    assert!(words.iter().all(|words| ran.err.contains(words)), "{ran:?}");
-    assert!(!ran.err.contains("opensesame"), "{ran:?}");
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
+    assert!(summary.contains("Rolled back"), "{output:?}");
+    assert!(summary.contains("run moody 1.0.0"), "{output:?}");
+    for part in expected_parts {
+        assert!(output.err.contains(part), "{part}: {output:?}");
+    }
+
+    // The clients' URLs contain this secret.
+    assert!(!output.err.contains("opensesame"), "{output:?}");
 }
 
 #[test]
 fn a_release_that_fails_or_denies_requests_reaches_one_node() {
-    let Shop { cluster, .. } = &Shop::open(3, "");
-    let _clients = clients(&cluster.nodes());
-    let harmful = [
+    let LiveRoute { cluster, .. } = &LiveRoute::start(3, "");
+    let _clients = start_clients(&cluster.nodes());
+    let harmful_releases = [
         (
             FAILS,
             &[
@@ -48,48 +58,54 @@ fn a_release_that_fails_or_denies_requests_reaches_one_node() {
         (DENIES, &["REJECTIONS_ROSE", "were 4xx", "--accept 4xx"]),
         (CRASHES, &["WORKERS_CRASH", "on signal 9"]),
     ];
-    for (minor, (code, words)) in harmful.into_iter().enumerate() {
-        let before = hups(cluster);
+
+    for (minor, (code, words)) in harmful_releases.into_iter().enumerate() {
+        let before = reload_counts(cluster);
         assert_rolled_back(
             &install(
                 cluster,
                 &format!("2.{minor}.0"),
-                &access(code),
+                &access_phase(code),
                 &["--no-lint"],
             ),
             words,
         );
-        assert_eq!(
-            hups(cluster)
-                .iter()
-                .zip(before)
-                .filter(|(now, before)| **now > *before)
-                .count(),
-            1
-        );
+        let reloaded_nodes = reload_counts(cluster)
+            .iter()
+            .zip(before)
+            .filter(|(now, before)| **now > *before)
+            .count();
+        assert_eq!(reloaded_nodes, 1);
         until_all_answer(&cluster.nodes(), 200);
     }
 
-    let accepted = install(cluster, "3.0.0", &access(DENIES), &["--accept", "4xx"]).ok();
-    assert!(accepted.contains("were 4xx since the change"), "{accepted}");
+    let stdout = install(
+        cluster,
+        "3.0.0",
+        &access_phase(DENIES),
+        &["--accept", "4xx"],
+    )
+    .ok();
+    assert!(stdout.contains("were 4xx since the change"), "{stdout}");
 }
 
 #[test]
 fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
-    let Shop { cluster, .. } = &Shop::open(1, "");
+    let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     let pod = Pod::new(cluster, "pod");
     let _container = pod.start(cluster);
     let nodes = [cluster.nodes()[0].clone(), pod.node.clone()];
     until_served(&nodes[..1], Some("1.0.0"));
-    let _clients = clients(&nodes);
+    let _clients = start_clients(&nodes);
 
     assert_rolled_back(
-        &install(cluster, "2.0.0", &access("ngx.sleep(3)"), &PATIENT),
+        &install(cluster, "2.0.0", &access_phase("ngx.sleep(3)"), &LONG_BAKE),
         &["REQUESTS_SLOW", "--accept slower"],
     );
     until_all_answer(&nodes, 200);
-    // A worker that blocks answers neither the Admin API nor the signal to exit.
-    let blocks = access(
+
+    // Opening a FIFO blocks the worker, which then answers neither the Admin API nor a signal to exit.
+    let blocking_code = access_phase(
         "if kong.request.get_query_arg('key') then io.open(ngx.config.prefix() .. '/never') end",
     );
     for node in &nodes {
@@ -99,7 +115,7 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
         assert!(fifo.unwrap().success());
     }
     assert_rolled_back(
-        &install(cluster, "2.1.0", &blocks, &PATIENT),
+        &install(cluster, "2.1.0", &blocking_code, &LONG_BAKE),
         &["REQUESTS_SLOW"],
     );
     until_all_answer(&nodes, 200);
@@ -107,28 +123,28 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
 
 #[test]
 fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
-    let Shop { cluster, .. } = &Shop::open(1, "");
+    let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     let mut pod = Pod::new(cluster, "pod");
     pod.set("KONG_PROXY_ACCESS_LOG", "/dev/stdout");
     let _container = pod.start(cluster);
-    let _clients = clients(std::slice::from_ref(&pod.node));
+    let _clients = start_clients(std::slice::from_ref(&pod.node));
 
     assert_rolled_back(
-        &install(cluster, "2.0.0", &access(DENIES), &[]),
+        &install(cluster, "2.0.0", &access_phase(DENIES), &[]),
         &["REJECTIONS_ROSE pod: "],
     );
 }
 
 #[test]
-fn without_an_access_log_the_counters_of_the_prometheus_plugin_count() {
-    let Shop { cluster, .. } = &Shop::open(1, "");
+fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
+    let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     let node = &cluster.nodes()[0];
     reshape(node, &[("proxy_access_log", "off")]);
-    let _clients = clients(&cluster.nodes());
-    let unmeasured = install(cluster, "1.0.1", "", &[]).ok();
+    let _clients = start_clients(&cluster.nodes());
+    let stdout = install(cluster, "1.0.1", "", &[]).ok();
     assert!(
-        unmeasured.contains("status codes not measured on kong-1"),
-        "{unmeasured}"
+        stdout.contains("status codes not measured on kong-1"),
+        "{stdout}"
     );
 
     let body = json!({"name": "prometheus", "config": {"status_code_metrics": true}});
@@ -142,6 +158,8 @@ fn without_an_access_log_the_counters_of_the_prometheus_plugin_count() {
         .0,
         201
     );
+
+    // Install harmless releases until one of them is measured.
     let mut patch = 1;
     until("the counters to be read", || {
         patch += 1;
@@ -150,14 +168,14 @@ fn without_an_access_log_the_counters_of_the_prometheus_plugin_count() {
             .contains("not measured"))
         .then_some(())
     });
-    install(cluster, "2.0.0", &access(FAILS), &[]).fails_with("ERRORS_ROSE");
+    install(cluster, "2.0.0", &access_phase(FAILS), &[]).fails_with("ERRORS_ROSE");
 }
 
 #[test]
 fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
-    let shop = Shop::open(3, "");
-    let cluster = &shop.cluster;
-    let _clients = clients(&cluster.nodes());
+    let route = LiveRoute::start(3, "");
+    let cluster = &route.cluster;
+    let _clients = start_clients(&cluster.nodes());
     let id = install(
         cluster,
         "1.1.0",
@@ -168,78 +186,76 @@ fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
     let id = id.trim();
     cluster.waits_for(id, "BAKING");
 
-    shop.upstream_answers(503);
-    let view = until("both sides to show the outage", || {
-        let view = cluster.operation(id);
+    // The errors hit the canary and the unchanged nodes alike, so the rollout goes on.
+    route.set_upstream_status(503);
+    let operation = until("both sides to show the outage", || {
+        let operation = cluster.operation(id);
         ["old_traffic", "new_traffic"]
             .iter()
-            .all(|side| view[side]["server_errors"].as_u64() > Some(150))
-            .then_some(view)
+            .all(|side| operation[side]["server_errors"].as_u64() > Some(150))
+            .then_some(operation)
     });
-    assert_eq!(
-        (
-            &view["phase"],
-            &view["old_traffic"]["nodes"],
-            &view["new_traffic"]["nodes"]
-        ),
-        (&json!("Progressing"), &json!(2), &json!(1))
-    );
-    let shown = cluster.kctl(&["operation", "status", id]).ok();
-    assert!(shown.contains("\nold 1.0.0  2 "), "{shown}");
-    assert!(shown.contains("\nnew 1.1.0  1 "), "{shown}");
-    assert!(
-        cluster
-            .kctl(&["plugin", "list"])
-            .ok()
-            .contains("1 on 1.1.0, 2 on 1.0.0")
+    assert_eq!(operation["phase"], "Progressing");
+    assert_eq!(operation["old_traffic"]["nodes"], 2);
+    assert_eq!(operation["new_traffic"]["nodes"], 1);
+
+    let stdout = cluster.kctl(&["operation", "status", id]).ok();
+    assert!(stdout.contains("\nold 1.0.0  2 "), "{stdout}");
+    assert!(stdout.contains("\nnew 1.1.0  1 "), "{stdout}");
+    assert_contains(
+        &cluster.kctl(&["plugin", "list"]).ok(),
+        "1 on 1.1.0, 2 on 1.0.0",
     );
 }
 
 #[test]
 fn harm_that_begins_after_the_rollout_shows_in_the_status() {
-    let shop = Shop::open(1, "");
-    let cluster = &shop.cluster;
-    let _clients = clients(&cluster.nodes());
-    let when = |name: &str| format!("if io.open('{}/{name}') then", cluster.temp().display());
-    let moods = format!(
+    let route = LiveRoute::start(1, "");
+    let cluster = &route.cluster;
+    let _clients = start_clients(&cluster.nodes());
+
+    // The release misbehaves only while a marker file exists, so it passes its rollout.
+    let if_marker = |name: &str| format!("if io.open('{}/{name}') then", cluster.temp().display());
+    let misbehaviour = format!(
         "{} kept[#kept + 1] = string.rep('x', 2^20) .. #kept end {} return kong.response.exit(500) end {} {CRASHES} end",
-        when("leaks"),
-        when("fails"),
-        when("crashes")
+        if_marker("leaks"),
+        if_marker("fails"),
+        if_marker("crashes")
     );
     install(
         cluster,
         "1.1.0",
-        &format!("local kept = {{}} {}", access(&moods)),
+        &format!("local kept = {{}} {}", access_phase(&misbehaviour)),
         &["--no-lint"],
     )
     .ok();
 
-    for (mood, code) in [
+    for (marker, code) in [
         ("leaks", "MEMORY_GROWS"),
         ("fails", "ERRORS_ROSE"),
         ("crashes", "WORKERS_CRASH"),
     ] {
-        assert_eq!(problem(cluster, code), None);
-        fs::write(cluster.temp().join(mood), "").unwrap();
+        assert_eq!(find_problem(cluster, code), None);
+        fs::write(cluster.temp().join(marker), "").unwrap();
         assert_eq!(
-            until(code, || problem(cluster, code))["fix"],
+            until(code, || find_problem(cluster, code))["fix"],
             "kctl plugin undo moody --all-nodes"
         );
-        fs::remove_file(cluster.temp().join(mood)).unwrap();
+        fs::remove_file(cluster.temp().join(marker)).unwrap();
     }
+
     let conf = text(&cluster.nodes()[0], "conf").to_owned();
-    assert!(
-        cluster
-            .kctl(&["doctor", "--local", "--conf", &conf])
-            .out
-            .contains("WORKERS_CRASH")
+    assert_contains(
+        &cluster.kctl(&["doctor", "--local", "--conf", &conf]).out,
+        "WORKERS_CRASH",
     );
 
     cluster
         .kctl(&["plugin", "undo", "moody", "--all-nodes", "--yes"])
         .ok();
     until("the problems to end", || {
-        problem(cluster, "WORKERS_CRASH").is_none().then_some(())
+        find_problem(cluster, "WORKERS_CRASH")
+            .is_none()
+            .then_some(())
     });
 }

@@ -1,4 +1,7 @@
-//! Nothing holds up the way back from a release that harms clients (I24).
+//! The undo of a release that harms clients, called a rescue.
+//!
+//! It does not wait for a maintenance window, a lost node or another operation. It still respects
+//! a person's hold, and loses no data (I24).
 
 use std::fs;
 
@@ -9,7 +12,9 @@ use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-use super::{PLUGIN, Shop, access, install, problem};
+use super::{LiveRoute, PLUGIN, access_phase, find_problem, install};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
 fn undo(cluster: &Cluster) -> KctlOutput {
     cluster.kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--timeout", "100s"])
@@ -19,16 +24,18 @@ fn install_throwing(cluster: &Cluster, flags: &[&str]) {
     install(
         cluster,
         "2.0.0",
-        &access("error('boom')"),
+        &access_phase("error('boom')"),
         &[flags, &["--no-traffic-check"]].concat(),
     )
     .ok();
 }
 
 /// Sends traffic until kctl has seen the harm.
-fn suffer(cluster: &Cluster) -> Clients {
+fn send_traffic_until_errors(cluster: &Cluster) -> Clients {
     let clients = Clients::of(&cluster.nodes());
-    until("the harm to show", || problem(cluster, "PLUGIN_THROWS"));
+    until("the harm to show", || {
+        find_problem(cluster, "PLUGIN_THROWS")
+    });
     clients
 }
 
@@ -38,9 +45,11 @@ fn served_version(node: &Value) -> String {
 
 #[test]
 fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
-    let Shop { cluster, .. } = &Shop::open(3, "");
+    let LiveRoute { cluster, .. } = &LiveRoute::start(3, "");
     let nodes = cluster.nodes();
     install_throwing(cluster, &[]);
+
+    // Three obstacles: a closed window, a held node, and a node without its agent.
     let in_three_days = jiff::Timestamp::now() + jiff::SignedDuration::from_hours(72);
     cluster
         .kctl(&[
@@ -52,17 +61,17 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
         .ok();
     cluster.kctl(&["node", "hold", "kong-1"]).ok();
     kill(&nodes[1]["agent_pid"]);
-    let _clients = suffer(cluster);
+    let _clients = send_traffic_until_errors(cluster);
 
-    let undone = undo(cluster);
-    assert_eq!(undone.code, 3, "{undone:?}");
+    let output = undo(cluster);
+    assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        undone.err.contains("excused kong-1: it is held"),
-        "{undone:?}"
+        output.err.contains("excused kong-1: it is held"),
+        "{output:?}"
     );
     assert!(
-        undone.err.contains("excused kong-2: it cannot be reached"),
-        "{undone:?}"
+        output.err.contains("excused kong-2: it cannot be reached"),
+        "{output:?}"
     );
     assert_eq!(
         Vec::from_iter(nodes.iter().map(served_version)),
@@ -77,13 +86,15 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
 
 #[test]
 fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
-    let Shop { cluster, .. } = &Shop::open(2, "");
+    let LiveRoute { cluster, .. } = &LiveRoute::start(2, "");
     install(cluster, "1.1.0", "", &[]).ok();
     install_throwing(cluster, &["--pause-after", "canary", "--detach"]);
     cluster.waits_for(PLUGIN, "CANARY_PAUSED");
+
+    // Without evidence of harm, the undo only suggests the abort.
     undo(cluster).fails_with("kctl operation abort");
 
-    let _clients = suffer(cluster);
+    let _clients = send_traffic_until_errors(cluster);
     undo(cluster).ok();
     assert_eq!(
         Vec::from_iter(cluster.nodes().iter().map(served_version)),
@@ -93,7 +104,7 @@ fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
 
 #[test]
 fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
-    let Shop { cluster, .. } = &Shop::open(2, "");
+    let LiveRoute { cluster, .. } = &LiveRoute::start(2, "");
     install_throwing(cluster, &[]);
     install(
         cluster,
@@ -103,8 +114,9 @@ fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
     )
     .ok();
     cluster.waits_for(PLUGIN, "CANARY_PAUSED");
-    let _clients = suffer(cluster);
+    let _clients = send_traffic_until_errors(cluster);
 
+    // An invalid undo aborts nothing.
     cluster
         .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--to", "9"])
         .fails_with("REVISION_NOT_FOUND");
@@ -120,27 +132,29 @@ fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
 fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, "1.0.0", "", &[]).ok();
-    let wide = plugins::good(cluster.temp(), PLUGIN, "2.0.0");
-    let token =
+    // Release 2.0.0 adds a required secret field.
+    let release_with_token = plugins::good(cluster.temp(), PLUGIN, "2.0.0");
+    let token_field =
         "{ token = { type = 'string', required = true, referenceable = true } }, { header =";
     let schema = plugins::SCHEMA
         .replace("NAME", PLUGIN)
-        .replace("{ header =", token);
+        .replace("{ header =", token_field);
     fs::write(
-        wide.join(format!("kong/plugins/{PLUGIN}/schema.lua")),
+        release_with_token.join(format!("kong/plugins/{PLUGIN}/schema.lua")),
         schema,
     )
     .unwrap();
-    cluster.install(&wide).ok();
+    cluster.install(&release_with_token).ok();
     use_on_route(&cluster, "cors");
     let set = |value| cluster.kctl(&["config", "set", PLUGIN, value, "--route", "r", "-y"]);
     set("token=opensesame").ok();
 
-    let undone = undo(&cluster);
-    assert_eq!(undone.code, 0, "{undone:?}");
+    // The undo drops the value, and names it without showing it.
+    let output = undo(&cluster);
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        undone.err.contains("route r: config.token = \"****\""),
-        "{undone:?}"
+        output.err.contains("route r: config.token = \"****\""),
+        "{output:?}"
     );
     assert!(
         !cluster
@@ -148,9 +162,10 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
             .to_string()
             .contains("opensesame")
     );
-    assert!(set("heder=null").out.contains("CONFIG_FIELD_UNKNOWN"));
+    assert_contains(&set("heder=null").out, "CONFIG_FIELD_UNKNOWN");
     set("header=x-other").ok();
 
+    // Undoing the undo restores the value, and keeps the change that was made meanwhile.
     undo(&cluster).ok();
     let entities = cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap();
     assert_eq!(

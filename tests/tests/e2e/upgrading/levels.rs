@@ -1,4 +1,8 @@
-//! Feature levels: what a cluster shows of them, what older agents get, and data of a later build.
+//! Feature levels, which let different builds of kctl run in one cluster.
+//!
+//! The cluster's level rises once all members support a higher one. A member *marks* its data
+//! directory with that level, in the file `feature-level`, and rejects data of a level above its
+//! own. An older agent gets specs without the fields that it does not know.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +14,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{
-    self as pb, agent_message::Body as Up, control_message::Body as Down,
+    self as pb, agent_message::Body as AgentBody, control_message::Body as LeaderBody,
 };
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_tests::cluster::KctlOutput;
@@ -22,7 +26,10 @@ use kctl_tests::web::block_on;
 use kctl_tests::{Cluster, until};
 use tokio_stream::StreamExt as _;
 
-const LATER: Level = Level(Level::SUPPORTED.0 + 1);
+use crate::fixtures::output::assert_contains;
+
+/// The level of a future build.
+const FUTURE_LEVEL: Level = Level(Level::SUPPORTED.0 + 1);
 
 fn checksums(dir: &Path) -> String {
     let mut find = Command::new("find");
@@ -56,13 +63,15 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
     });
     assert_eq!(status["cluster"]["feature_level"], Level::SUPPORTED.0);
     assert_eq!(status["nodes"][0]["agent_version"], version);
+
+    // Three members and one agent.
     assert_eq!(cluster.kctl(&["status"]).ok().matches(version).count(), 4);
 
     let data = cluster.dir.join("members/1/data");
     let mark = data.join("feature-level");
     until_marked(&data, Level::SUPPORTED);
     stop(&cluster.members()[0]["pid"]);
-    std::fs::write(&mark, format!("{LATER}\n")).unwrap();
+    std::fs::write(&mark, format!("{FUTURE_LEVEL}\n")).unwrap();
     let before = checksums(&data);
     Daemon::member(&cluster.member_config(1)).fails_with("FEATURE_LEVEL");
     assert_eq!(checksums(&data), before);
@@ -70,31 +79,32 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
 
 #[test]
 fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
-    let desk = Workstation::default();
-    let member = MemberFile::write(desk.dir(), 1, "http", "");
-    let closed = format!("http://{}", Members::free_addresses(1)[0]);
-    let own = MemberAddress {
+    let workstation = Workstation::default();
+    let member = MemberFile::write(workstation.dir(), 1, "http", "");
+    // Write a store at level 3, in which member 2 is still joining and will never answer.
+    let dead_url = format!("http://{}", Members::free_addresses(1)[0]);
+    let own_address = MemberAddress {
         grpc: member.grpc.clone(),
-        raft: closed.clone(),
+        raft: dead_url.clone(),
         ..MemberAddress::default()
     };
-    let silent = MemberAddress {
-        grpc: closed.clone(),
-        raft: closed,
+    let dead_address = MemberAddress {
+        grpc: dead_url.clone(),
+        raft: dead_url,
         ..MemberAddress::default()
     };
     let members = [
         (
             1,
             Member {
-                address: own.clone(),
+                address: own_address.clone(),
                 standing: MemberState::Voter,
             },
         ),
         (
             2,
             Member {
-                address: silent,
+                address: dead_address,
                 standing: MemberState::Joining,
             },
         ),
@@ -103,23 +113,23 @@ fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
         members: members.into(),
         ..ClusterState::default()
     };
-    let at = state::LogStamp {
+    let stamp = state::LogStamp {
         index: 1,
         offset: 0,
         proposed_at: state.clock,
     };
     state::apply(
         &mut state,
-        at,
+        stamp,
         state::Command::RaiseFeatureLevel {
             level: Level::THREE,
         },
     )
     .unwrap();
-    seed(&member.data_dir, 1, &[(1, own)].into(), 7, &state).unwrap();
+    seed(&member.data_dir, 1, &[(1, own_address)].into(), 7, &state).unwrap();
 
     let _running = Daemon::member(&member.path);
-    let kctl = |args: &[&str]| desk.kctl(&[&["--server", &member.grpc], args].concat());
+    let kctl = |args: &[&str]| workstation.kctl(&[&["--server", &member.grpc], args].concat());
     until("a leader", || (kctl(&["status"]).code == 0).then_some(()));
     until_marked(&member.data_dir, Level::THREE);
 
@@ -129,10 +139,10 @@ fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
 
 #[test]
 fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
-    let desk = Workstation::default();
-    let member = MemberFile::write(desk.dir(), 1, "http", "");
-    let later = ClusterState {
-        feature_level: LATER,
+    let workstation = Workstation::default();
+    let member = MemberFile::write(workstation.dir(), 1, "http", "");
+    let future_state = ClusterState {
+        feature_level: FUTURE_LEVEL,
         ..ClusterState::default()
     };
     seed(
@@ -140,7 +150,7 @@ fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
         1,
         &[(1, MemberAddress::default())].into(),
         7,
-        &later,
+        &future_state,
     )
     .unwrap();
     Daemon::member(&member.path).fails_with("FEATURE_LEVEL");
@@ -151,7 +161,9 @@ async fn a_log_of_a_later_build_is_rejected_without_the_mark() {
     let temp = tempfile::tempdir().unwrap();
     let mut members = Members::at(temp.path(), &Members::free_addresses(1), 1_000);
     members.start_all().await.unwrap();
-    let raise = vec![state::Command::RaiseFeatureLevel { level: LATER }];
+    let raise = vec![state::Command::RaiseFeatureLevel {
+        level: FUTURE_LEVEL,
+    }];
     members
         .confirmed_leader()
         .await
@@ -167,7 +179,7 @@ async fn a_log_of_a_later_build_is_rejected_without_the_mark() {
 }
 
 /// Connects like an agent of 0.1.0 that reports `status`. Returns the first `count` specs.
-fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
+fn receive_specs(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
     let hello = pb::Hello {
         node: "old".into(),
         group: "default".into(),
@@ -177,7 +189,7 @@ fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
         ..pb::Hello::default()
     };
     let messages = tokio_stream::once(pb::AgentMessage {
-        body: Some(Up::Hello(hello)),
+        body: Some(AgentBody::Hello(hello)),
     });
     block_on(async {
         let mut member = AgentServiceClient::connect(url.to_owned()).await.unwrap();
@@ -187,7 +199,7 @@ fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
             .unwrap()
             .into_inner();
         let specs = answers.filter_map(|message| match message.unwrap().body {
-            Some(Down::Spec(spec)) => Some(spec.try_into().unwrap()),
+            Some(LeaderBody::Spec(spec)) => Some(spec.try_into().unwrap()),
             _ => None,
         });
         tokio::time::timeout(deadline(), specs.take(count).collect())
@@ -197,22 +209,25 @@ fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
 }
 
 #[test]
-fn an_agent_of_the_first_release_gets_specs_that_it_can_hash_and_is_not_encrypted_out() {
-    let desk = Workstation::default();
-    let member = MemberFile::write(desk.dir(), 1, "http", "");
+fn an_agent_of_the_first_release_gets_only_fields_it_knows_and_blocks_encryption() {
+    let workstation = Workstation::default();
+    let member = MemberFile::write(workstation.dir(), 1, "http", "");
     let _running = Daemon::member(&member.path);
-    let kctl = |args: &[&str]| desk.kctl(&[&["--server", &member.grpc], args].concat());
+    let kctl = |args: &[&str]| workstation.kctl(&[&["--server", &member.grpc], args].concat());
     until("a leader", || (kctl(&["status"]).code == 0).then_some(()));
-    specs_for(&member.grpc, &NodeStatus::default(), 1);
+    receive_specs(&member.grpc, &NodeStatus::default(), 1);
     kctl(&["group", "set", "--secret-fields", "my-auth=config.token"]).ok();
 
     let has_secrets = |status: &NodeStatus, count| -> Vec<bool> {
-        specs_for(&member.grpc, status, count)
+        receive_specs(&member.grpc, status, count)
             .iter()
             .map(|spec| !spec.secrets.is_empty())
             .collect()
     };
-    let first = NodeStatus {
+
+    // Two builds call themselves 0.1.0. Only the one that reports `configures` knows secret fields.
+    // Before the first report the leader cannot tell them apart, and sends a spec for each.
+    let first_report = NodeStatus {
         spec_hash: "any".into(),
         ..NodeStatus::default()
     };
@@ -225,14 +240,14 @@ fn an_agent_of_the_first_release_gets_specs_that_it_can_hash_and_is_not_encrypte
         has_secrets(
             &NodeStatus {
                 configures: true,
-                ..first.clone()
+                ..first_report.clone()
             },
             1
         ),
         [true]
     );
-    assert_eq!(has_secrets(&first, 1), [false]);
+    assert_eq!(has_secrets(&first_report, 1), [false]);
 
     kctl(&["cluster", "encrypt"]).fails_with("the agents of old have level 1");
-    assert!(kctl(&["status"]).ok().contains("its agent runs kctl 0.1.0"));
+    assert_contains(&kctl(&["status"]).ok(), "its agent runs kctl 0.1.0");
 }

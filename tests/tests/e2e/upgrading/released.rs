@@ -1,4 +1,7 @@
-//! The promises to users: stored data of every release opens whole, and the protocol only grows.
+//! Today's code opens the data that every release has stored, and loses none of it.
+//!
+//! tests/released has an archive from each release: the stores of three members, the state of
+//! their agents, a backup, and what that release's commands printed.
 //!
 //! The certificates and tokens in the data are never compared with the clock, so the tests outlive them.
 
@@ -33,13 +36,14 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
+/// The commits that wrote the archives.
 const RELEASES: [&str; 4] = ["e9eeed9", "e15a81a", "4fc29cf", "32f999f"];
 
 /// The unpacked archive of a release.
-struct Released(TempDir);
+struct ReleaseArchive(TempDir);
 
-impl Released {
-    fn of(commit: &str) -> Self {
+impl ReleaseArchive {
+    fn unpack(commit: &str) -> Self {
         let archive =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}.tar.gz"));
         let dir = tempfile::tempdir().unwrap();
@@ -58,8 +62,8 @@ impl Released {
     }
 
     /// Starts the members on their stores, and waits until each has replayed its log up to the entry of the backup.
-    async fn members(&self) -> Vec<(Consensus, Vault)> {
-        let network = Arc::new(InMemory::new());
+    async fn start_members(&self) -> Vec<(Consensus, Vault)> {
+        let network = Arc::new(InMemoryNetwork::new());
         let mut members = Vec::new();
         for id in 1..=3 {
             let dir = self.path(&format!("members/{id}"));
@@ -81,11 +85,11 @@ impl Released {
                     .unwrap_or_default(),
             )
             .unwrap();
-            let own = MemberKeys {
+            let member_keys = MemberKeys {
                 keys,
                 sealing_keys: Vec::new(),
             };
-            let artifacts = Artifacts::open(&dir, consensus.clone(), dialer, own).unwrap();
+            let artifacts = Artifacts::open(&dir, consensus.clone(), dialer, member_keys).unwrap();
             members.push((
                 consensus.clone(),
                 Vault::new(Vec::new(), artifacts, consensus),
@@ -93,28 +97,29 @@ impl Released {
         }
 
         let index = inspect(&self.path("backup.tar")).unwrap().manifest.index;
-        let replayed = || {
+        let have_replayed = || {
             members
                 .iter()
                 .all(|(consensus, _)| consensus.applied_index() >= index)
         };
         until_async("the logs to be applied", || async {
-            replayed().then_some(())
+            have_replayed().then_some(())
         })
         .await;
         members
     }
 }
 
-/// Connects the members without sockets, because their stores name ports that belong to others now.
+/// Connects the members without sockets, because the ports in their stores may be in use.
 #[derive(Debug)]
-struct InMemory {
+struct InMemoryNetwork {
+    /// By port.
     listeners: Mutex<BTreeMap<Option<u16>, UnboundedSender<io::Result<Io>>>>,
     /// In place of the stored certificates, which expire.
     keys: Keys,
 }
 
-impl InMemory {
+impl InMemoryNetwork {
     fn new() -> Self {
         let authority = Authority::new(None).unwrap();
         let (key, request) = new_key().unwrap();
@@ -143,24 +148,24 @@ impl InMemory {
     }
 }
 
-impl Network for InMemory {
+impl Network for InMemoryNetwork {
     fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let listener = self.listeners.lock().unwrap().get(&uri.port_u16()).cloned();
         let keys = self.keys.clone();
         Box::pin(async move {
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
-            let (near, far) = tokio::io::duplex(1 << 16);
+            let (client_end, server_end) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 let accepted = match uri.scheme_str() {
                     Some("https") => keys
-                        .accept(Box::new(far), Alpn::Grpc)
+                        .accept(Box::new(server_end), Alpn::Grpc)
                         .await
                         .map(|(io, _)| io),
-                    _ => Ok(Box::new(far) as Io),
+                    _ => Ok(Box::new(server_end) as Io),
                 };
                 listener.send(accepted).is_ok()
             });
-            Ok(Box::new(near) as Io)
+            Ok(Box::new(client_end) as Io)
         })
     }
 
@@ -169,30 +174,32 @@ impl Network for InMemory {
     }
 }
 
-/// Checks that `now` has everything of `then`, under the same names. It may have more fields.
-fn assert_keeps(then: &Value, now: &impl Serialize, what: &str) {
-    match (then, serde_json::to_value(now).unwrap()) {
-        (Value::Object(then), Value::Object(now)) => {
-            for (name, value) in then {
-                let what = format!("{what}.{name}");
-                assert_keeps(
+/// Checks that `current` has every field of `recorded`, with the same name and value. It may have more.
+fn assert_no_field_lost(recorded: &Value, current: &impl Serialize, location: &str) {
+    match (recorded, serde_json::to_value(current).unwrap()) {
+        (Value::Object(recorded), Value::Object(current)) => {
+            for (name, value) in recorded {
+                let location = format!("{location}.{name}");
+                assert_no_field_lost(
                     value,
-                    now.get(name).unwrap_or_else(|| panic!("{what} is lost")),
-                    &what,
+                    current
+                        .get(name)
+                        .unwrap_or_else(|| panic!("{location} is lost")),
+                    &location,
                 );
             }
         }
-        (Value::Array(then), Value::Array(now)) if then.len() == now.len() => {
-            then.iter()
-                .zip(&now)
-                .for_each(|(then, now)| assert_keeps(then, now, what));
+        (Value::Array(recorded), Value::Array(current)) if recorded.len() == current.len() => {
+            for (recorded, current) in recorded.iter().zip(&current) {
+                assert_no_field_lost(recorded, current, location);
+            }
         }
-        (then, now) => assert_eq!(*then, now, "{what}"),
+        (recorded, current) => assert_eq!(*recorded, current, "{location}"),
     }
 }
 
-/// An encoded state, read without kctl's types.
-fn untyped(state: &[u8]) -> Value {
+/// Decodes a state without kctl's types, which would silently drop the fields that they lack.
+fn decode_untyped(state: &[u8]) -> Value {
     fn json(value: rmpv::Value) -> Value {
         match value {
             rmpv::Value::Map(map) => map
@@ -203,13 +210,15 @@ fn untyped(state: &[u8]) -> Value {
             other => other.to_string().into(),
         }
     }
+
+    // The MessagePack value follows a header of one byte.
     json(rmpv::decode::read_value(&mut &state[1..]).unwrap())
 }
 
 #[test]
 fn a_backup_opens_and_loses_no_field() {
     for commit in RELEASES {
-        let backup = Released::of(commit);
+        let backup = ReleaseArchive::unpack(commit);
         let mut archive = tar::Archive::new(File::open(backup.path("backup.tar")).unwrap());
         let mut parts = archive.entries().unwrap().map(Result::unwrap);
         let mut stored = Vec::new();
@@ -220,9 +229,9 @@ fn a_backup_opens_and_loses_no_field() {
             .unwrap();
 
         let state = inspect(&backup.path("backup.tar")).unwrap().state;
-        assert_keeps(
-            &untyped(&stored),
-            &untyped(&state.encoded().unwrap()),
+        assert_no_field_lost(
+            &decode_untyped(&stored),
+            &decode_untyped(&state.encoded().unwrap()),
             commit,
         );
     }
@@ -231,9 +240,9 @@ fn a_backup_opens_and_loses_no_field() {
 #[tokio::test]
 async fn every_log_replays_to_the_state_that_the_release_had() {
     for commit in RELEASES {
-        let released = Released::of(commit);
+        let released = ReleaseArchive::unpack(commit);
         let backup = inspect(&released.path("backup.tar")).unwrap().state;
-        for (consensus, _) in released.members().await {
+        for (consensus, _) in released.start_members().await {
             assert_eq!(
                 consensus.capture().state,
                 backup,
@@ -245,9 +254,9 @@ async fn every_log_replays_to_the_state_that_the_release_had() {
 }
 
 #[test]
-fn operations_history_and_audit_say_what_they_said() {
+fn operations_history_and_audit_show_what_the_release_showed() {
     for commit in RELEASES {
-        let released = Released::of(commit);
+        let released = ReleaseArchive::unpack(commit);
         let state = &inspect(&released.path("backup.tar")).unwrap().state;
         let sources = ViewSources {
             state,
@@ -256,31 +265,32 @@ fn operations_history_and_audit_say_what_they_said() {
             now: state.clock,
         };
 
-        for then in released.json("operations.json").as_array().unwrap() {
-            assert_keeps(
-                then,
-                &sources.operation(&state.operations[then["id"].as_str().unwrap()]),
+        for recorded in released.json("operations.json").as_array().unwrap() {
+            assert_no_field_lost(
+                recorded,
+                &sources.operation(&state.operations[recorded["id"].as_str().unwrap()]),
                 commit,
             );
         }
         for plugin in ["alpha", "gamma"] {
-            let now = sources.history(&"default".parse().unwrap(), &plugin.parse().unwrap());
-            assert_keeps(
+            let current = sources.history(&"default".parse().unwrap(), &plugin.parse().unwrap());
+            assert_no_field_lost(
                 &released.json(&format!("history-{plugin}.json")),
-                &now,
+                &current,
                 commit,
             );
         }
         let archive = fs::read_to_string(released.path("audit.jsonl")).unwrap();
-        let then = archive
+        let recorded = archive
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap())
             .collect();
-        assert_keeps(
-            &then,
+        assert_no_field_lost(
+            &recorded,
             &sources.audit(&AuditRequest::default()).records,
             commit,
         );
+
         let file = released.path("audit.jsonl");
         kctl_tests::daemon::Workstation::default()
             .kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
@@ -289,10 +299,10 @@ fn operations_history_and_audit_say_what_they_said() {
 }
 
 #[tokio::test]
-async fn sealed_data_opens_and_tokens_count() {
+async fn sealed_data_opens_and_tokens_keep_their_validity() {
     for commit in RELEASES {
-        let released = Released::of(commit);
-        let (consensus, vault) = released.members().await.remove(0);
+        let released = ReleaseArchive::unpack(commit);
+        let (consensus, vault) = released.start_members().await.remove(0);
         let state: ClusterState = consensus.capture().state;
         vault.check().await.unwrap();
 
@@ -304,6 +314,7 @@ async fn sealed_data_opens_and_tokens_count() {
             kctl_shared::saved_entities::decode(&saved).unwrap().len(),
             1
         );
+        // The rest exists only in the archives of encrypted clusters.
         if !state.access.is_secured() {
             continue;
         }
@@ -313,10 +324,11 @@ async fn sealed_data_opens_and_tokens_count() {
                 .open("default/configurations", &revision.set)
                 .await
                 .unwrap();
-            let read: kctl_kong_config::exchange::ConfigSet = serde_json::from_slice(&set).unwrap();
-            assert_keeps(
+            let config_set: kctl_kong_config::exchange::ConfigSet =
+                serde_json::from_slice(&set).unwrap();
+            assert_no_field_lost(
                 &serde_json::from_slice(&set).unwrap(),
-                &read,
+                &config_set,
                 "configurations",
             );
         }
@@ -326,6 +338,7 @@ async fn sealed_data_opens_and_tokens_count() {
                 .unwrap()
                 .starts_with(b"-----")
         );
+
         let find = |file| {
             let token: Token = released.json(file)["token"]
                 .as_str()
@@ -338,23 +351,22 @@ async fn sealed_data_opens_and_tokens_count() {
                 .map(drop)
                 .map_err(|fault| fault.code)
         };
-        assert_eq!(
-            ["viewer.json", "revoked.json"].map(find),
-            [Ok(()), Err(Code::TOKEN_REVOKED)]
-        );
+        assert_eq!(find("viewer.json"), Ok(()));
+        assert_eq!(find("revoked.json"), Err(Code::TOKEN_REVOKED));
     }
 }
 
 #[test]
 fn the_state_of_agents_opens_and_loses_no_field() {
     for commit in RELEASES {
-        let released = Released::of(commit);
+        let released = ReleaseArchive::unpack(commit);
         let state = inspect(&released.path("backup.tar")).unwrap().state;
         for node in state.nodes.keys() {
             let dir = released.path(&format!("agents/{node}"));
             let stored = fs::read_to_string(dir.join("ledger")).unwrap();
             let record = Ledger::peek(&dir).unwrap();
-            assert_keeps(
+            // The ledger's first line is its checksum.
+            assert_no_field_lost(
                 &serde_json::from_str(stored.split_once('\n').unwrap().1).unwrap(),
                 &record,
                 commit,
@@ -363,10 +375,10 @@ fn the_state_of_agents_opens_and_loses_no_field() {
             let spec = kctl_control_plane::desired::node_spec(&state, node);
             assert_eq!(spec.hash(), record.spec.unwrap().hash(), "{commit}, {node}");
 
-            let memory = released.json(&format!("agents/{node}/kong.json"));
-            assert_keeps(
-                &memory,
-                &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(),
+            let adapter_state = released.json(&format!("agents/{node}/kong.json"));
+            assert_no_field_lost(
+                &adapter_state,
+                &serde_json::from_value::<AdapterState>(adapter_state.clone()).unwrap(),
                 commit,
             );
             let material = Material::load(&dir.join("certificates"))

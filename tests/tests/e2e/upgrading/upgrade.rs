@@ -16,46 +16,48 @@ use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, skip, until};
 
 struct Upgrade {
-    /// First, so that they end before the cluster's directory is deleted.
-    replaced: Vec<Daemon>,
+    /// The processes of the new build. This field is first, so that they end before the cluster's
+    /// directory is deleted.
+    new_processes: Vec<Daemon>,
     cluster: Cluster,
-    released: PathBuf,
+    released_kctl: PathBuf,
 }
 
 impl Upgrade {
     /// Runs the released kctl, as scripts do during and after the upgrade.
-    fn old(&self, words: &str) -> KctlOutput {
-        let args: Vec<_> = words.split_whitespace().collect();
+    fn old_kctl(&self, command_line: &str) -> KctlOutput {
+        let args: Vec<_> = command_line.split_whitespace().collect();
         self.cluster
-            .command_of(&self.released, &args)
+            .command_of(&self.released_kctl, &args)
             .output()
             .unwrap()
             .into()
     }
 
-    fn source(&self, name: &str) -> String {
+    fn write_plugin(&self, name: &str) -> String {
         plugins::good(self.cluster.temp(), name, "1.0.0")
             .display()
             .to_string()
     }
 
-    fn lead(&self, id: u64) {
+    fn make_leader(&self, id: u64) {
         until(&format!("member {id} to lead"), || {
-            (self.old(&format!("cluster transfer-leader {id}")).code == 0).then_some(())
+            (self.old_kctl(&format!("cluster transfer-leader {id}")).code == 0).then_some(())
         });
     }
 
+    /// Restarts a member with the new build, and makes it the leader.
     fn replace_member(&mut self, id: u64) {
         stop(&self.cluster.members()[id as usize - 1]["pid"]);
-        self.replaced
+        self.new_processes
             .push(Daemon::member(&self.cluster.member_config(id)));
-        self.lead(id);
+        self.make_leader(id);
     }
 
     fn replace_agent(&mut self, id: &str) {
         let node = self.cluster.node(id);
         stop(&node["agent_pid"]);
-        self.replaced.push(Daemon::agent(&agent_config(&node)));
+        self.new_processes.push(Daemon::agent(&agent_config(&node)));
         until("the new agent", || {
             (self.cluster.json(&["node", "get", id])["agent_version"] == env!("CARGO_PKG_VERSION"))
                 .then_some(())
@@ -69,9 +71,10 @@ impl Upgrade {
                 (self.cluster.operation(id)["phase"] == "Paused").then_some(())
             });
         }
-        operations
-            .iter()
-            .for_each(|id| drop(self.old(&format!("operation promote {id} --detach")).ok()));
+        for id in operations {
+            self.old_kctl(&format!("operation promote {id} --detach"))
+                .ok();
+        }
     }
 
     fn level(&self) -> u64 {
@@ -84,43 +87,51 @@ impl Upgrade {
 #[test]
 #[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/soak builds them"]
 fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
-    let Some(released) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
+    let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
-    let cluster = Cluster::start_of(&released, 3, 3, &["--no-restart"]);
-    let mut up = Upgrade {
-        replaced: Vec::new(),
+    let cluster = Cluster::start_of(&released_kctl, 3, 3, &["--no-restart"]);
+    let mut upgrade = Upgrade {
+        new_processes: Vec::new(),
         cluster,
-        released,
+        released_kctl,
     };
-    up.old(&format!(
-        "plugin install {} --all-nodes",
-        up.source("going")
-    ))
-    .ok();
-    use_on_route(&up.cluster, "going");
+    upgrade
+        .old_kctl(&format!(
+            "plugin install {} --all-nodes",
+            upgrade.write_plugin("going")
+        ))
+        .ok();
+    use_on_route(&upgrade.cluster, "going");
+
     // Builds below level 3 report none.
-    let former_level = up.level();
+    let former_level = upgrade.level();
     let reports_level = former_level >= Level::THREE.0.into();
-    let _traffic = Clients::of(&up.cluster.nodes());
-    let slowly = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
-    let begin = |words: String| up.old(&format!("{words} {slowly}")).ok().trim().to_owned();
+    let _traffic = Clients::of(&upgrade.cluster.nodes());
+
+    // Start an install and a removal that pause after each wave, so that they span the upgrade.
+    let wave_flags = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
     let operations = [
-        format!("plugin install {}", up.source("coming")),
+        format!("plugin install {}", upgrade.write_plugin("coming")),
         "plugin remove going --yes".into(),
     ]
-    .map(begin);
+    .map(|command| {
+        let id = upgrade.old_kctl(&format!("{command} {wave_flags}")).ok();
+        id.trim().to_owned()
+    });
 
     // A new leader with two old members, which must understand every entry for a quorum.
-    up.replace_member(1);
-    let mixed = up.source("mixed");
+    upgrade.replace_member(1);
+    let mixed = upgrade.write_plugin("mixed");
     if reports_level {
-        up.cluster
+        upgrade
+            .cluster
             .kctl(&["plugin", "install", &mixed, "--all-nodes"])
             .ok();
-        assert_eq!(up.level(), former_level);
+        assert_eq!(upgrade.level(), former_level);
     } else {
-        up.cluster
+        upgrade
+            .cluster
             .kctl(&[
                 "plugin",
                 "install",
@@ -130,53 +141,62 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
                 "GET /r",
             ])
             .fails_with("but member 2 runs an older kctl");
-        let ran = up
+        let output = upgrade
             .cluster
             .kctl(&["plugin", "install", &mixed, "--all-nodes"]);
-        assert!(ran.code == 0, "{ran:?}");
+        assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            ran.out
+            output
+                .out
                 .contains("not checked (a member runs an older kctl)"),
-            "{ran:?}"
+            "{output:?}"
         );
     }
-    let has_configs = up.old("config --help").code == 0;
+
+    let has_configs = upgrade.old_kctl("config --help").code == 0;
     let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
-    match up.cluster.kctl(&secret_fields) {
-        ran if has_configs => drop(ran.ok()),
-        ran => ran.fails_with("but member 2 runs kctl 0.1.0 with level 1"),
+    let output = upgrade.cluster.kctl(&secret_fields);
+    if has_configs {
+        output.ok();
+    } else {
+        output.fails_with("but member 2 runs kctl 0.1.0 with level 1");
     }
-    up.replace_agent("kong-1");
+    upgrade.replace_agent("kong-1");
 
     // An old leader with new members and agents.
-    up.promote(&operations);
-    up.replace_member(2);
-    up.lead(3);
-    up.replace_agent("kong-2");
-    assert!(up.level() < Level::SUPPORTED.0.into());
+    upgrade.promote(&operations);
+    upgrade.replace_member(2);
+    upgrade.make_leader(3);
+    upgrade.replace_agent("kong-2");
+    assert!(upgrade.level() < Level::SUPPORTED.0.into());
 
     // New members with an old agent.
-    up.promote(&operations);
-    up.replace_member(3);
+    upgrade.promote(&operations);
+    upgrade.replace_member(3);
     until("the level to rise", || {
-        (up.level() == u64::from(Level::SUPPORTED.0)).then_some(())
+        (upgrade.level() == u64::from(Level::SUPPORTED.0)).then_some(())
     });
-    up.cluster.kctl(&secret_fields).ok();
-    up.old(&format!("plugin install {} --all-nodes", up.source("late")))
+    upgrade.cluster.kctl(&secret_fields).ok();
+    upgrade
+        .old_kctl(&format!(
+            "plugin install {} --all-nodes",
+            upgrade.write_plugin("late")
+        ))
         .ok();
-    up.replace_agent("kong-3");
+    upgrade.replace_agent("kong-3");
 
-    up.promote(&operations);
+    upgrade.promote(&operations);
     for id in &operations {
-        assert_eq!(up.cluster.wait_ended(id)["phase"], "Succeeded");
+        assert_eq!(upgrade.cluster.wait_ended(id)["phase"], "Succeeded");
     }
     assert_eq!(
-        up.cluster.loaded_on("coming"),
+        upgrade.cluster.loaded_on("coming"),
         vec![Some("1.0.0".to_owned()); 3]
     );
-    assert_eq!(up.cluster.loaded_on("going"), [None, None, None]);
+    assert_eq!(upgrade.cluster.loaded_on("going"), [None, None, None]);
     assert!(
-        up.replaced
+        upgrade
+            .new_processes
             .iter()
             .all(|daemon| !daemon.said().contains("SPEC_CONFLICT"))
     );
@@ -184,21 +204,21 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     // Each member has computed the chain of the audit log by itself.
     until("all members to agree", || {
         let head = |id| {
-            up.lead(id);
-            up.old("audit verify").ok()
+            upgrade.make_leader(id);
+            upgrade.old_kctl("audit verify").ok()
         };
         (BTreeSet::from([1, 2, 3].map(head)).len() == 1).then_some(())
     });
     until("nothing to need attention", || {
-        (up.cluster.json(&["status"])["attention"] == serde_json::json!([])).then_some(())
+        (upgrade.cluster.json(&["status"])["attention"] == serde_json::json!([])).then_some(())
     });
 
-    // The released build must not take the store for its own.
-    up.replaced.clear();
+    // The released build must refuse to open the upgraded store.
+    upgrade.new_processes.clear();
     Daemon::start(
-        Command::new(&up.released),
+        Command::new(&upgrade.released_kctl),
         "control-plane",
-        &up.cluster.member_config(1),
+        &upgrade.cluster.member_config(1),
     )
     .fails_with(if reports_level {
         "FEATURE_LEVEL"

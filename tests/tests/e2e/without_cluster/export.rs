@@ -1,4 +1,5 @@
-//! `kctl plugin export`.
+//! `kctl plugin export`, which writes plugins as a plain Lua tree for an image, together with a
+//! `kong.env` that has the variables to load them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,8 +14,10 @@ use kctl_tests::rocks::{TestRock, write_files};
 use kctl_tests::shapes::{attach, use_on_route};
 use kctl_tests::{plugins, until};
 
-/// Runs `kctl plugin export` in `dir`, with a strict umask. `path`: where it looks for Kong.
-fn export(dir: &Path, path: &str, line: &str) -> KctlOutput {
+use crate::fixtures::output::assert_contains;
+
+/// Runs `kctl plugin export` in `dir`, with a strict umask. It looks for Kong in `search_path`.
+fn export(dir: &Path, search_path: &str, line: &str) -> KctlOutput {
     let mut command = Command::new("/bin/sh");
     command
         .args([
@@ -24,7 +27,7 @@ fn export(dir: &Path, path: &str, line: &str) -> KctlOutput {
         .arg(kctl_binary());
     command
         .current_dir(dir)
-        .env("PATH", path)
+        .env("PATH", search_path)
         .env("KCTL_CONFIG", "/dev/null")
         .output()
         .unwrap()
@@ -32,10 +35,10 @@ fn export(dir: &Path, path: &str, line: &str) -> KctlOutput {
 }
 
 /// All files with their content. Checks that everybody can read them.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    let mut open = vec![dir.to_owned()];
-    while let Some(path) = open.pop() {
+fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut contents = BTreeMap::new();
+    let mut pending = vec![dir.to_owned()];
+    while let Some(path) = pending.pop() {
         let mode = fs::symlink_metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(
             mode,
@@ -43,18 +46,19 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
             "{}",
             path.display()
         );
-        match fs::read_dir(&path) {
-            Ok(entries) => open.extend(entries.map(|entry| entry.unwrap().path())),
-            Err(_) => drop(found.insert(
-                path.strip_prefix(dir).unwrap().to_owned(),
-                fs::read(&path).unwrap(),
-            )),
+        if path.is_dir() {
+            let entries = fs::read_dir(&path).unwrap();
+            pending.extend(entries.map(|entry| entry.unwrap().path()));
+        } else {
+            let relative = path.strip_prefix(dir).unwrap().to_owned();
+            contents.insert(relative, fs::read(&path).unwrap());
         }
     }
-    found
+    contents
 }
 
-fn library(root: &Path, name: &str, text: &str) {
+/// Writes the library `acme` with this Lua text into the directory `name`.
+fn write_library(root: &Path, name: &str, text: &str) {
     let rock = TestRock {
         files: vec![("acme.lua".into(), text.into())],
         ..TestRock::library("acme", "1.0-1", &[])
@@ -69,36 +73,42 @@ fn library(root: &Path, name: &str, text: &str) {
 fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let path = path_with_kong(&cluster.nodes()[0]);
-    let uses = "local acme = require 'acme'\nfunction Handler:access() kong.response.set_header('x-NAME', acme) end";
+    let search_path = path_with_kong(&cluster.nodes()[0]);
+    let code_with_library = "local acme = require 'acme'\nfunction Handler:access() kong.response.set_header('x-NAME', acme) end";
+
+    // The installed releases only allow configuring the plugins. The pods get the exported ones.
     for name in ["one", "two"] {
         cluster.install(&plugins::good(root, name, "0.1.0")).ok();
-        plugins::with_code(root, name, "1.0.0", uses);
+        plugins::with_code(root, name, "1.0.0", code_with_library);
     }
     use_on_route(&cluster, "one");
     attach(&cluster, "two");
-    library(root, "lib", "return 'shared'");
+    write_library(root, "lib", "return 'shared'");
 
-    let exported = export(root, &path, "one-1.0.0 two-1.0.0 lib --to out");
+    let output = export(root, &search_path, "one-1.0.0 two-1.0.0 lib --to out");
     assert!(
-        exported.err.contains("✔ loaded     in a scratch Kong"),
-        "{exported:?}"
+        output.err.contains("✔ loaded     in a scratch Kong"),
+        "{output:?}"
     );
-    exported.ok();
+    output.ok();
     let variables = fs::read_to_string(root.join("out/kong.env")).unwrap();
+
+    // kong.env must work if a shell reads it, and if its values are taken with their quotes.
     for is_literal in [false, true] {
         let mut pod = Pod::new(&cluster, &format!("pod-{is_literal}"));
-        variables
-            .lines()
-            .filter_map(|line| line.split_once('='))
-            .for_each(|(name, value)| pod.set(name, value));
-        let read = if is_literal {
+        for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
+            pod.set(name, value);
+        }
+        let source_env_file = if is_literal {
             ""
         } else {
             "set -a; . ../out/kong.env;"
         };
-        let _container =
-            pod.spawn(pod.command(&["sh", "-ec", &format!("{read} exec {} start", pod.kong())]));
+        let _container = pod.spawn(pod.command(&[
+            "sh",
+            "-ec",
+            &format!("{source_env_file} exec {} start", pod.kong()),
+        ]));
         for name in ["x-one", "x-two"] {
             assert_eq!(until(name, || header(&pod.node, "/r", name)), "shared");
         }
@@ -106,10 +116,10 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
 }
 
 #[test]
-fn what_kong_could_not_load_leaves_the_former_export_alone() {
+fn a_failed_export_leaves_the_former_one_unchanged() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let path = path_with_kong(&cluster.nodes()[0]);
+    let search_path = path_with_kong(&cluster.nodes()[0]);
     plugins::good(root, "good", "1.0.0");
     plugins::good(root, "good", "2.0.0");
     plugins::with_code(
@@ -120,13 +130,13 @@ fn what_kong_could_not_load_leaves_the_former_export_alone() {
     );
     plugins::with_code(root, "other", "1.0.0", "require 'acme'");
     plugins::broken_init_worker(root, "late", "1.0.0");
-    library(root, "old", "return 1");
-    library(root, "new", "return 2");
+    write_library(root, "old", "return 1");
+    write_library(root, "new", "return 2");
     let rock = TestRock::plugin("rocky", "1.0-1", &["acme"], None).publish(&root.join("server"));
-    export(root, &path, "good-1.0.0 --to out").ok();
-    let before = files(&root.join("out"));
+    export(root, &search_path, "good-1.0.0 --to out").ok();
+    let before = read_tree(&root.join("out"));
 
-    for (line, words) in [
+    for (line, expected_text) in [
         ("lazy-1.0.0", "lazy requires acme"),
         (rock.to_str().unwrap(), "MISSING_DEPENDENCY"),
         ("lazy-1.0.0 old other-1.0.0 new", "MODULE_CONFLICT"),
@@ -135,18 +145,24 @@ fn what_kong_could_not_load_leaves_the_former_export_alone() {
         ("good-2.0.0 late-1.0.0-init", "init_worker went wrong"),
         ("good-2.0.0 --lua-dir '/a;b'", "LUA_DIR_UNUSABLE"),
     ] {
-        export(root, &path, &format!("{line} --to out")).fails_with(words);
-        assert_eq!(files(&root.join("out")), before, "{line}");
+        export(root, &search_path, &format!("{line} --to out")).fails_with(expected_text);
+        assert_eq!(read_tree(&root.join("out")), before, "{line}");
     }
-    export(root, &path, "good-2.0.0 --to old").fails_with("DIRECTORY_NOT_EMPTY");
+    export(root, &search_path, "good-2.0.0 --to old").fails_with("DIRECTORY_NOT_EMPTY");
 
+    // With weaker checks these exports pass, and each replaces the one before.
     export(
         root,
-        &path,
+        &search_path,
         "lazy-1.0.0 --policy DEPENDENCY=warning --to out",
     )
     .ok();
-    export(root, &path, "late-1.0.0-init --preflight parse --to out").ok();
+    export(
+        root,
+        &search_path,
+        "late-1.0.0-init --preflight parse --to out",
+    )
+    .ok();
     assert_eq!(
         fs::read_dir(root.join("out/kong/plugins")).unwrap().count(),
         1
@@ -164,16 +180,16 @@ fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
         "kong-plugin-rocky --rocks-server file://{} --lua-dir /opt/plugins --kong 3.4",
         server.display()
     );
-    let into = |dir: &str, more: &str| {
-        export(root, "/nowhere", &format!("{line} --to {dir} {more}")).ok();
-        files(&root.join(dir))
+    let export_to = |dir: &str, flags: &str| {
+        export(root, "/nowhere", &format!("{line} --to {dir} {flags}")).ok();
+        read_tree(&root.join(dir))
     };
 
-    let first = into("first", "--lock kctl.lock");
+    let first = export_to("first", "--lock kctl.lock");
     TestRock::library("acme", "2.0-1", &[]).publish(&server);
-    assert_eq!(into("second", "--lock kctl.lock"), first);
+    assert_eq!(export_to("second", "--lock kctl.lock"), first);
     assert_ne!(
-        into("second", "")[Path::new("acme.lua")],
+        export_to("second", "")[Path::new("acme.lua")],
         first[Path::new("acme.lua")]
     );
     assert_eq!(
@@ -186,7 +202,7 @@ fn a_lock_gives_the_same_bytes_after_a_newer_library_appears() {
 fn installed_releases_are_exported_like_their_sources() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let path = path_with_kong(&cluster.nodes()[0]);
+    let search_path = path_with_kong(&cluster.nodes()[0]);
     let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"cache 1m\"\n");
     let source = plugins::needs_dict(root, "cached", "1.0.0", "cache", dict);
     cluster
@@ -211,12 +227,11 @@ fn installed_releases_are_exported_like_their_sources() {
             installed.to_str().unwrap(),
         ])
         .ok();
-    export(root, &path, "cached-1.0.0 --lua-dir /opt/x --to out").ok();
-    assert_eq!(files(&installed), files(&root.join("out")));
-    assert!(
-        fs::read_to_string(installed.join("kong.env"))
-            .unwrap()
-            .contains("KONG_NGINX_HTTP_LUA_SHARED_DICT='cache 1m'\n")
+    export(root, &search_path, "cached-1.0.0 --lua-dir /opt/x --to out").ok();
+    assert_eq!(read_tree(&installed), read_tree(&root.join("out")));
+    assert_contains(
+        &fs::read_to_string(installed.join("kong.env")).unwrap(),
+        "KONG_NGINX_HTTP_LUA_SHARED_DICT='cache 1m'\n",
     );
 
     cluster

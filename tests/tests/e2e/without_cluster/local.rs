@@ -1,4 +1,7 @@
-//! `--local`: one Kong, no cluster.
+//! `--local`: one Kong, without a cluster.
+//!
+//! Each command runs an embedded member and agent, which keep their state in a directory. Nothing
+//! runs between two commands, so the next one must finish what an interrupted one began.
 
 use std::fs;
 use std::io::Write as _;
@@ -14,25 +17,28 @@ use kctl_tests::shapes::{kong, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-const ANSWERS: &str = "function Handler:access() return kong.response.exit(200) end";
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
+
+const RESPONDS_200: &str = "function Handler:access() return kong.response.exit(200) end";
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
-const FAILS: &str = "function Handler:access() return kong.response.exit(500) end";
+const RESPONDS_500: &str = "function Handler:access() return kong.response.exit(500) end";
 
 /// A Kong whose route `/r` uses `moody` 1.0.0 with this code.
-fn with_plugin(code: &str) -> LoneKong {
+fn start_with_plugin(code: &str) -> LoneKong {
     let lone = LoneKong::start();
     lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code))
         .ok();
     use_on_route(&lone.cluster, "moody");
-    serves(&lone, Some("1.0.0"));
+    wait_for_version(&lone, Some("1.0.0"));
     lone
 }
 
-fn serves(lone: &LoneKong, version: Option<&str>) {
+fn wait_for_version(lone: &LoneKong, version: Option<&str>) {
     until_served(std::slice::from_ref(&lone.node), version);
 }
 
-fn traffic(lone: &LoneKong) -> Clients {
+fn start_traffic(lone: &LoneKong) -> Clients {
     let clients = Clients::of(std::slice::from_ref(&lone.node));
     until("some traffic", || {
         (clients.fewest_requests() > 80).then_some(())
@@ -40,12 +46,12 @@ fn traffic(lone: &LoneKong) -> Clients {
     clients
 }
 
-/// Starts a command, and returns once the daemons' log has one more line with `words`.
-fn until_logged(lone: &LoneKong, args: &[&str], words: &str, out: Stdio) -> Child {
+/// Starts a command, and returns once the embedded agent has logged `log_text` once more.
+fn spawn_until_logged(lone: &LoneKong, args: &[&str], log_text: &str, out: Stdio) -> Child {
     let count = || {
         fs::read_to_string(lone.directory().join("state/log"))
             .unwrap_or_default()
-            .matches(words)
+            .matches(log_text)
             .count()
     };
     let before = count();
@@ -55,26 +61,28 @@ fn until_logged(lone: &LoneKong, args: &[&str], words: &str, out: Stdio) -> Chil
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    until(words, || (count() > before).then_some(()));
+    until(log_text, || (count() > before).then_some(()));
     child
 }
 
-fn kill_at(lone: &LoneKong, args: &[&str], words: &str) {
-    // The stand-in can finish a change between two looks at the log. With a full output, the command cannot report it and end.
-    let (mut full, _unread) = UnixStream::pair().unwrap();
-    full.set_nonblocking(true).unwrap();
-    while full.write(&[0; 4096]).is_ok() {}
-    full.set_nonblocking(false).unwrap();
+/// Kills a command once it has logged `log_text`. Also checks that it listens on no port.
+fn kill_when_logged(lone: &LoneKong, args: &[&str], log_text: &str) {
+    // The stand-in can finish a change between two polls of the log. So give the command a full
+    // standard output, on which it blocks before it can end.
+    let (mut full_socket, _unread) = UnixStream::pair().unwrap();
+    full_socket.set_nonblocking(true).unwrap();
+    while full_socket.write(&[0; 4096]).is_ok() {}
+    full_socket.set_nonblocking(false).unwrap();
 
-    let mut child = until_logged(lone, args, words, OwnedFd::from(full).into());
+    let mut child = spawn_until_logged(lone, args, log_text, OwnedFd::from(full_socket).into());
     let ports = listeners(child.id());
     child.kill().unwrap();
 
-    let ended = child.wait_with_output().unwrap();
+    let output = child.wait_with_output().unwrap();
     assert_eq!(
-        ended.status.code(),
+        output.status.code(),
         None,
-        "{args:?} ended before the kill: {ended:?}"
+        "{args:?} ended before the kill: {output:?}"
     );
     assert_eq!(ports, [0_u16; 0]);
 }
@@ -89,50 +97,52 @@ fn revisions(lone: &LoneKong) -> Vec<Value> {
 }
 
 #[test]
-fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
+fn install_rollback_removal_and_undo_each_take_one_command() {
     let lone = LoneKong::start();
     let conf = fs::read_to_string(text(&lone.node, "conf")).unwrap();
-    let installed = lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS));
+    let output = lone.install(&plugins::with_code(
+        lone.temp(),
+        "moody",
+        "1.0.0",
+        RESPONDS_200,
+    ));
     assert!(
-        installed
+        output
             .err
             .contains("Other nodes that share it need the same plugins"),
-        "{installed:?}"
+        "{output:?}"
     );
-    assert!(
-        installed
-            .ok()
-            .contains("✔ moody 1.0.0 is loaded on 1/1 node")
-    );
+    assert_contains(&output.ok(), "✔ moody 1.0.0 is loaded on 1/1 node");
     use_on_route(&lone.cluster, "moody");
-    serves(&lone, Some("1.0.0"));
+    wait_for_version(&lone, Some("1.0.0"));
 
-    let clients = traffic(&lone);
-    for (version, code, why) in [
+    // Harmful upgrades are rolled back.
+    let clients = start_traffic(&lone);
+    for (version, code, error_code) in [
         ("2.0.0", THROWS, "PLUGIN_THROWS"),
-        ("3.0.0", FAILS, "ERRORS_ROSE"),
+        ("3.0.0", RESPONDS_500, "ERRORS_ROSE"),
     ] {
-        let upgraded = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
-        assert!(upgraded.code == 3, "{upgraded:?}");
+        let output = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
+        assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
         assert!(
-            upgraded.err.contains("kctl operation status --local "),
-            "{upgraded:?}"
+            output.err.contains("kctl operation status --local "),
+            "{output:?}"
         );
-        upgraded.fails_with(why);
+        output.fails_with(error_code);
         assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
     }
     drop(clients);
 
-    let removed = lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
+    let stdout = lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
     assert!(
-        removed.contains("undo: kctl plugin undo moody --local\n"),
-        "{removed}"
+        stdout.contains("undo: kctl plugin undo moody --local\n"),
+        "{stdout}"
     );
     assert_eq!(fs::read_to_string(text(&lone.node, "conf")).unwrap(), conf);
     assert_eq!(lone.json(&["plugin", "list"]), serde_json::json!([]));
 
     lone.kctl(&["plugin", "undo", "moody"]).ok();
-    serves(&lone, Some("1.0.0"));
+    wait_for_version(&lone, Some("1.0.0"));
     let status = lone.kctl(&["status"]).ok();
     assert!(status.contains("✔ moody 1.0.0"), "{status}");
     assert!(!status.contains("MEMBER"), "{status}");
@@ -141,7 +151,7 @@ fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
 #[test]
 fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
     let code = "function Handler:access(conf) assert(conf.header ~= 'bad') return kong.response.exit(200) end";
-    let lone = with_plugin(code);
+    let lone = start_with_plugin(code);
     lone.kctl(&[
         "config",
         "adopt",
@@ -157,8 +167,8 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
         if log == "off" {
             reshape(&lone.node, &[("proxy_access_log", log)]);
         }
-        let _clients = traffic(&lone);
-        let set = lone.kctl(&[
+        let _clients = start_traffic(&lone);
+        let output = lone.kctl(&[
             "config",
             "set",
             "moody",
@@ -167,35 +177,43 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
             "r",
             "--yes",
         ]);
+
+        // Without an access log there is no history, so kctl first measures a baseline.
         assert_eq!(
-            set.err.contains("measuring the traffic"),
+            output.err.contains("measuring the traffic"),
             log == "off",
-            "{set:?}"
+            "{output:?}"
         );
-        set.fails_with("↺ Undone");
-        serves(&lone, Some("1.0.0"));
+        output.fails_with("↺ Undone");
+        wait_for_version(&lone, Some("1.0.0"));
     }
 }
 
 #[test]
 fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     let lone = LoneKong::start();
-    let source = plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS);
-    kill_at(
+    let source = plugins::with_code(lone.temp(), "moody", "1.0.0", RESPONDS_200);
+    kill_when_logged(
         &lone,
         &["plugin", "install", source.to_str().unwrap()],
         "trying a scratch Kong",
     );
     assert_eq!(lone.json(&["plugin", "list"])[0]["stage"], "Enabled");
     use_on_route(&lone.cluster, "moody");
-    serves(&lone, Some("1.0.0"));
+    wait_for_version(&lone, Some("1.0.0"));
 
-    let clients = traffic(&lone);
-    let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
+    let clients = start_traffic(&lone);
+    let bad_release = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
     // Only as JSON does a rollback have a result on standard output.
-    kill_at(
+    kill_when_logged(
         &lone,
-        &["plugin", "install", bad.to_str().unwrap(), "-o", "json"],
+        &[
+            "plugin",
+            "install",
+            bad_release.to_str().unwrap(),
+            "-o",
+            "json",
+        ],
         "changing the running Kong",
     );
     lone.kctl(&["status"]).ok();
@@ -203,25 +221,25 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     drop(clients);
 
     let remove = ["plugin", "remove", "moody", "--yes"];
-    kill_at(&lone, &remove, "trying a scratch Kong without");
-    assert!(lone.kctl(&remove).ok().contains("✔ removed moody"));
+    kill_when_logged(&lone, &remove, "trying a scratch Kong without");
+    assert_contains(&lone.kctl(&remove).ok(), "✔ removed moody");
 
     let undo = ["plugin", "undo", "moody"];
     let before = revisions(&lone).len();
-    kill_at(&lone, &undo, "trying a scratch Kong with");
-    assert!(lone.kctl(&undo).ok().contains("✔ moody is 1.0.0 again"));
+    kill_when_logged(&lone, &undo, "trying a scratch Kong with");
+    assert_contains(&lone.kctl(&undo).ok(), "✔ moody is 1.0.0 again");
     assert_eq!(revisions(&lone).len(), before + 1);
-    serves(&lone, Some("1.0.0"));
+    wait_for_version(&lone, Some("1.0.0"));
 }
 
 #[test]
 fn ctrl_c_lets_a_harmful_release_roll_back() {
-    let lone = with_plugin(ANSWERS);
-    let _clients = traffic(&lone);
-    let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", FAILS);
-    let child = until_logged(
+    let lone = start_with_plugin(RESPONDS_200);
+    let _clients = start_traffic(&lone);
+    let bad_release = plugins::with_code(lone.temp(), "moody", "2.0.0", RESPONDS_500);
+    let child = spawn_until_logged(
         &lone,
-        &["plugin", "install", bad.to_str().unwrap()],
+        &["plugin", "install", bad_release.to_str().unwrap()],
         "changing the running Kong",
         Stdio::piped(),
     );
@@ -232,13 +250,15 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
 }
 
 #[test]
-fn only_a_change_repairs_what_others_did() {
+fn drift_is_repaired_only_by_a_command_that_changes_something() {
     let lone = LoneKong::start();
     let source = plugins::good(lone.temp(), "moody", "1.0.0");
     let conf = text(&lone.node, "conf");
     let prefix = text(&lone.node, "prefix");
     let original = fs::read(conf).unwrap();
     lone.install(&source).ok();
+
+    // A person restores the original kong.conf. Neither `status` nor a dry run undoes that.
     fs::write(conf, &original).unwrap();
     kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
     until("Kong", || {
@@ -250,10 +270,8 @@ fn only_a_change_repairs_what_others_did() {
     assert!(status.contains("the next change repairs this"), "{status}");
     lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
         .ok();
-    assert_eq!(
-        (fs::read(conf).unwrap(), lone.loaded("moody")),
-        (original, None)
-    );
+    assert_eq!(fs::read(conf).unwrap(), original);
+    assert_eq!(lone.loaded("moody"), None);
 
     lone.install(&source).ok();
     assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
@@ -261,7 +279,7 @@ fn only_a_change_repairs_what_others_did() {
 
 #[test]
 fn status_shows_errors_from_before_the_command() {
-    let lone = with_plugin(ANSWERS);
+    let lone = start_with_plugin(RESPONDS_200);
     lone.kctl(&[
         "plugin",
         "install",
@@ -273,6 +291,7 @@ fn status_shows_errors_from_before_the_command() {
     .ok();
     assert!(!lone.kctl(&["status"]).ok().contains("PLUGIN_THROWS"));
 
+    // One request fails while no command runs.
     header(&lone.node, "/r", "x-tried");
     let status = lone.kctl(&["status"]).ok();
     assert!(status.contains("PLUGIN_THROWS"), "{status}");
@@ -285,7 +304,7 @@ fn status_shows_errors_from_before_the_command() {
 #[test]
 fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    let managed = cluster.node("kong-2");
+    let cluster_node = cluster.node("kong-2");
     let directory = cluster.temp().join("second");
     let source = plugins::good(cluster.temp(), "moody", "1.0.0");
     cluster
@@ -311,14 +330,16 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
         )
     };
 
-    list(&managed, &directory).fails_with("AGENT_RUNNING");
-    stop(&managed["agent_pid"]);
-    list(&managed, &directory).fails_with("AGENT_RUNNING");
+    // A node of a cluster is rejected, even while its agent is stopped.
+    list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
+    stop(&cluster_node["agent_pid"]);
+    list(&cluster_node, &directory).fails_with("AGENT_RUNNING");
 
+    // One Kong belongs to one directory, and the reverse.
     lone.install(&source).ok();
     list(&lone.node, &directory)
         .fails_with(&format!("KCTL_LOCAL_DIR={}", lone.directory().display()));
-    list(&managed, &lone.directory()).fails_with("ALREADY_SET_UP");
+    list(&cluster_node, &lone.directory()).fails_with("ALREADY_SET_UP");
     assert!(!directory.exists());
 
     for args in [
@@ -326,7 +347,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
         &["plugin", "undo", "moody", "--detach"],
         &["dashboard"],
     ] {
-        assert_eq!(lone.kctl(args).code, 64, "{args:?}");
+        assert_eq!(lone.kctl(args).code, exit_code::USAGE, "{args:?}");
     }
 }
 
@@ -349,14 +370,14 @@ fn migrations_are_finished_before_the_command_ends() {
     ))
     .ok();
 
-    let listed = kong(&lone.node, &["migrations", "list", "-c", conf]);
-    assert!(listed.contains("001_more"), "{listed}");
-    assert!(!listed.contains("Pending"), "{listed}");
+    let migration_list = kong(&lone.node, &["migrations", "list", "-c", conf]);
+    assert!(migration_list.contains("001_more"), "{migration_list}");
+    assert!(!migration_list.contains("Pending"), "{migration_list}");
     assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
 }
 
 #[test]
-fn half_of_the_state_is_an_error_and_changes_nothing() {
+fn a_missing_member_or_agent_state_is_an_error_and_changes_nothing() {
     let lone = LoneKong::start();
     lone.install(&plugins::good(lone.temp(), "moody", "1.0.0"))
         .ok();

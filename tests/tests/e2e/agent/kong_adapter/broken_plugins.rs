@@ -9,21 +9,24 @@ use kctl_shared::spec::StepWord;
 use kctl_tests::until;
 use serde_json::Value;
 
-use super::NO_CONFIGS;
-use crate::fixtures::node::{Node, SCHEMA, enact, handler, rolled_back, without};
+use super::parse_preflight;
+use crate::fixtures::node::{Node, SCHEMA, enact, expect_rolled_back, handler, without};
 
 #[tokio::test]
 async fn plugins_that_do_not_load_are_rejected_before_any_change() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let good = node.plugin("hello", "1.0.0", "");
-    enact(&kong, &good, &without("hello", None)).await.unwrap();
+    let good = node.write_plugin("hello", "1.0.0", "");
+    enact(&kong, &good, &without("hello")).await.unwrap();
     let footprint = node.footprint();
-    let priority = "return { PRIORITY = \"high\", VERSION = \"1.0.0\" }";
-    let version = "return { PRIORITY = 1, VERSION = \"1.2.3.4\" }";
-    let schema = "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }";
-    let fine = handler("1.0.0", "");
-    for (code, words, files) in [
+    let bad_priority = "return { PRIORITY = \"high\", VERSION = \"1.0.0\" }";
+    let bad_version = "return { PRIORITY = 1, VERSION = \"1.2.3.4\" }";
+    let bad_schema =
+        "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }";
+    let valid_handler = handler("1.0.0", "");
+
+    // The expected code, a part of the expected message, and the files of the plugin.
+    let cases = [
         (
             "PLUGIN_SYNTAX_ERROR",
             "expected near",
@@ -35,7 +38,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         (
             "NO_SCHEMA",
             "no configuration schema found for plugin: bad",
-            vec![("handler.lua", fine.as_str())],
+            vec![("handler.lua", valid_handler.as_str())],
         ),
         (
             "NO_HANDLER",
@@ -58,17 +61,20 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         (
             "BAD_PRIORITY",
             "PRIORITY field is not a valid integer",
-            vec![("handler.lua", priority), ("schema.lua", SCHEMA)],
+            vec![("handler.lua", bad_priority), ("schema.lua", SCHEMA)],
         ),
         (
             "BAD_VERSION",
             "VERSION field does not follow",
-            vec![("handler.lua", version), ("schema.lua", SCHEMA)],
+            vec![("handler.lua", bad_version), ("schema.lua", SCHEMA)],
         ),
         (
             "BAD_SCHEMA",
             "schema",
-            vec![("handler.lua", fine.as_str()), ("schema.lua", schema)],
+            vec![
+                ("handler.lua", valid_handler.as_str()),
+                ("schema.lua", bad_schema),
+            ],
         ),
         (
             "PREFLIGHT_FAILED",
@@ -103,7 +109,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
             "PLUGIN_SYNTAX_ERROR",
             "schema.lua:1:",
             vec![
-                ("handler.lua", fine.as_str()),
+                ("handler.lua", valid_handler.as_str()),
                 ("schema.lua", "return { name = "),
             ],
         ),
@@ -111,31 +117,24 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
             "BAD_SCHEMA",
             "non-array daos",
             vec![
-                ("handler.lua", fine.as_str()),
+                ("handler.lua", valid_handler.as_str()),
                 ("schema.lua", SCHEMA),
                 ("daos.lua", "return { things = { name = \"things\" } }"),
             ],
         ),
-    ] {
-        let mut wanted = node.link_dir(&[(
-            "hello",
-            "1.0.0",
-            &[
-                ("handler.lua", &handler("1.0.0", "")),
-                ("schema.lua", SCHEMA),
-            ],
-        )]);
-        let bad = node.link_dir(&[("bad", "1.0.0", &files)]);
+    ];
+
+    for (code, expected_text, files) in cases {
+        let mut wanted = node.write_plugin("hello", "1.0.0", "");
+        let bad = node.write_link_dir(&[("bad", "1.0.0", &files)]);
+
         // Move the broken plugin into the link directory of the working one.
-        let to = wanted.link_dir.clone().unwrap().join("kong/plugins/bad");
-        fs::rename(bad.link_dir.unwrap().join("kong/plugins/bad"), to).unwrap();
+        let destination = wanted.link_dir.clone().unwrap().join("kong/plugins/bad");
+        fs::rename(bad.link_dir.unwrap().join("kong/plugins/bad"), destination).unwrap();
         wanted.listed.extend(bad.listed);
-        let failure = kong
-            .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
-            .await
-            .unwrap_err();
+        let failure = parse_preflight(&kong, &wanted).await.unwrap_err();
         assert_eq!(failure.code, Code::parse(code), "{failure}");
-        assert!(failure.message.contains(words), "{failure}");
+        assert!(failure.message.contains(expected_text), "{failure}");
         assert!(!failure.message.contains("stack traceback"), "{failure}");
         assert!(!failure.message.contains('\n'), "{failure}");
         assert_eq!(node.footprint(), footprint, "{code}");
@@ -148,78 +147,62 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
 async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let good = node.plugin("hello", "1.0.0", "");
-    enact(&kong, &good, &without("hello", None)).await.unwrap();
+    let good = node.write_plugin("hello", "1.0.0", "");
+    enact(&kong, &good, &without("hello")).await.unwrap();
     let conf = node.read_conf();
     let ready = node.ready();
 
-    let init = node.plugin(
+    // Parsing does not run `init_worker`, so only the reload shows the error.
+    let broken_init_worker = node.write_plugin(
         "hello",
         "1.1.0",
         "function H:init_worker() error('boom in init_worker') end",
     );
-    assert_eq!(
-        kong.preflight(&init, Preflight::Parse, NO_CONFIGS).await,
-        Ok(())
-    );
-    let failure = rolled_back(enact(&kong, &init, &good).await);
+    assert_eq!(parse_preflight(&kong, &broken_init_worker).await, Ok(()));
+
+    let failure = expect_rolled_back(enact(&kong, &broken_init_worker, &good).await);
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
-    assert_eq!(
-        (node.read_conf(), node.ready()),
-        (conf.clone(), ready.clone())
-    );
+    assert_eq!(node.read_conf(), conf);
+    assert_eq!(node.ready(), ready);
     assert_eq!(kong.proven(&good).await, Ok(()));
 
+    // Nor does parsing load `api.lua`.
+    let valid_handler = handler("1.2.0", "");
     let files = [
-        ("handler.lua", handler("1.2.0", "")),
-        ("schema.lua", SCHEMA.to_owned()),
-        ("api.lua", "error('boom in api.lua')".into()),
+        ("handler.lua", valid_handler.as_str()),
+        ("schema.lua", SCHEMA),
+        ("api.lua", "error('boom in api.lua')"),
     ];
-    let files: Vec<(&str, &str)> = files
-        .iter()
-        .map(|(name, text)| (*name, text.as_str()))
-        .collect();
-    let api = node.link_dir(&[("hello", "1.2.0", &files)]);
-    assert_eq!(
-        kong.preflight(&api, Preflight::Parse, NO_CONFIGS).await,
-        Ok(())
-    );
-    let failure = rolled_back(enact(&kong, &api, &good).await);
+    let broken_api = node.write_link_dir(&[("hello", "1.2.0", &files)]);
+    assert_eq!(parse_preflight(&kong, &broken_api).await, Ok(()));
+
+    let failure = expect_rolled_back(enact(&kong, &broken_api, &good).await);
     assert_eq!(failure.code, Code::ADMIN_API_BROKEN, "{failure}");
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
-    assert_eq!((node.read_conf(), node.ready()), (conf, ready));
+    assert_eq!(node.read_conf(), conf);
+    assert_eq!(node.ready(), ready);
     assert_eq!(kong.proven(&good).await, Ok(()));
 
-    // A preflight that starts a scratch Kong finds both errors.
+    // An agent that is configured to start a scratch Kong finds both errors, even if it is only
+    // asked to parse.
     let kong = node.gateway_with(Preflight::Boot);
-    assert_eq!(
-        kong.preflight(&init, Preflight::Parse, NO_CONFIGS)
-            .await
-            .unwrap_err()
-            .code,
-        Code::INIT_WORKER_FAILED
-    );
-    assert_eq!(
-        kong.preflight(&api, Preflight::Parse, NO_CONFIGS)
-            .await
-            .unwrap_err()
-            .code,
-        Code::ADMIN_API_BROKEN
-    );
-    assert_eq!(
-        kong.preflight(&good, Preflight::Parse, NO_CONFIGS).await,
-        Ok(())
-    );
+    let failure = parse_preflight(&kong, &broken_init_worker)
+        .await
+        .unwrap_err();
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
+    let failure = parse_preflight(&kong, &broken_api).await.unwrap_err();
+    assert_eq!(failure.code, Code::ADMIN_API_BROKEN);
+    assert_eq!(parse_preflight(&kong, &good).await, Ok(()));
 }
 
 #[tokio::test]
 async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let good = node.plugin("hello", "1.0.0", "");
-    enact(&kong, &good, &without("hello", None)).await.unwrap();
-    let broken = node.plugin(
+    let good = node.write_plugin("hello", "1.0.0", "");
+    enact(&kong, &good, &without("hello")).await.unwrap();
+    let broken = node.write_plugin(
         "hello",
         "1.1.0",
         "function H:init_worker() error('boom in init_worker') end",
@@ -227,29 +210,33 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
 
     // A worker that failed to initialize logs that again for each request. One arrives just before the second reload.
     let log = node.prefix().join("logs/error.log");
-    let complaints = || {
+    let count_worker_errors = || {
         fs::read_to_string(&log)
             .unwrap()
             .matches("unsafe request processing")
             .count()
     };
     let reloads = AtomicUsize::new(0);
-    let send_request = |step| {
+    let request_before_second_reload = |step| {
         if step == StepWord::Reloading && reloads.fetch_add(1, Ordering::Relaxed) == 1 {
-            let before = complaints();
+            let before = count_worker_errors();
             until("a broken worker to answer", || {
-                node.get("/").ok().filter(|_| complaints() > before)
+                node.get("/").ok()?;
+                (count_worker_errors() > before).then_some(())
             });
         }
     };
-    let failure = rolled_back(
-        kong.enact(&broken, &good, &Default::default(), &send_request)
-            .await,
+    let failure = expect_rolled_back(
+        kong.enact(
+            &broken,
+            &good,
+            &Default::default(),
+            &request_before_second_reload,
+        )
+        .await,
     );
-    assert_eq!(
-        (failure.code, reloads.into_inner()),
-        (Code::INIT_WORKER_FAILED, 2)
-    );
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
+    assert_eq!(reloads.into_inner(), 2);
 
     // An agent that ended before it could record the proof reads the same log.
     let path = node.config().state_dir.join("kong.json");
@@ -265,7 +252,7 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
     let node = Node::started("");
     let kong = node.gateway();
     let conf = node.read_conf();
-    let broken = node.link_dir(&[(
+    let broken = node.write_link_dir(&[(
         "hello",
         "1.0.0",
         &[
@@ -273,12 +260,13 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
             ("schema.lua", SCHEMA),
         ],
     )]);
-    let before = without("hello", None);
+    let no_plugin = without("hello");
     let ready = node.ready();
-    let failure = rolled_back(enact(&kong, &broken, &before).await);
+    let failure = expect_rolled_back(enact(&kong, &broken, &no_plugin).await);
     assert_eq!(failure.code, Code::PLUGIN_SYNTAX_ERROR, "{failure}");
-    assert_eq!((node.read_conf(), node.ready()), (conf, ready));
-    assert_eq!(kong.proven(&before).await, Ok(()));
+    assert_eq!(node.read_conf(), conf);
+    assert_eq!(node.ready(), ready);
+    assert_eq!(kong.proven(&no_plugin).await, Ok(()));
 }
 
 #[tokio::test]
@@ -290,12 +278,7 @@ async fn a_node_that_was_already_broken_is_reported() {
         .read_conf()
         .replace("plugins = bundled", "plugins = bundled,ghost");
     node.write_conf(&conf);
-    let failure = kong
-        .preflight(
-            &node.plugin("hello", "1.0.0", ""),
-            Preflight::Parse,
-            NO_CONFIGS,
-        )
+    let failure = parse_preflight(&kong, &node.write_plugin("hello", "1.0.0", ""))
         .await
         .unwrap_err();
     assert_eq!(failure.code, Code::NODE_ALREADY_BROKEN, "{failure}");
@@ -313,19 +296,17 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     let node = Node::started("");
     let kong = node.gateway();
     let original = node.read_conf();
-    let wanted = node.link_dir(&[(
+    let wanted = node.write_link_dir(&[(
         "hello",
         "1.0.0",
         &[("handler.lua", "os.exit(0)"), ("schema.lua", SCHEMA)],
     )]);
-    let failure = kong
-        .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
-        .await
-        .unwrap_err();
+    let failure = parse_preflight(&kong, &wanted).await.unwrap_err();
     assert_eq!(failure.code, Code::PREFLIGHT_FAILED, "{failure}");
+
     // Without a preflight the plugin ends the running master.
-    let before = without("hello", None);
-    match enact(&kong, &wanted, &before).await {
+    let no_plugin = without("hello");
+    match enact(&kong, &wanted, &no_plugin).await {
         Err(EnactError::RollbackPending(failure)) => {
             assert_eq!(failure.code, Code::KONG_DOWN, "{failure}")
         }
@@ -333,15 +314,16 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     }
     assert_eq!(node.read_conf(), original);
     assert_eq!(
-        kong.roll_back(&before, &|_| {}).await.unwrap_err().code,
+        kong.roll_back(&no_plugin, &|_| {}).await.unwrap_err().code,
         Code::KONG_DOWN
     );
     until("the old workers to be gone", || {
         node.kill_workers();
         node.get("/").is_err().then_some(())
     });
+
     // Kong takes a zombie master for a running one, so delete its pid file.
     fs::remove_file(node.prefix().join("pids/nginx.pid")).unwrap();
     node.start();
-    assert_eq!(kong.roll_back(&before, &|_| {}).await, Ok(()));
+    assert_eq!(kong.roll_back(&no_plugin, &|_| {}).await, Ok(()));
 }

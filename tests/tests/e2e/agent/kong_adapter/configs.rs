@@ -1,4 +1,7 @@
-//! The agent's rounds on plugin configurations, with a leader that never concludes the revision.
+//! The agent's task that writes a revision of plugin configurations to Kong.
+//!
+//! The task works in rounds, and reports after each. The fake leader here never concludes the
+//! revision, so the test can compare the reports of several rounds.
 
 use std::sync::Arc;
 
@@ -19,15 +22,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fixtures::node::Node;
 
-const ID: &str = "5b1f6f0e-3c1d-4a53-9d5e-0c2f3a7b8c9d";
+const CONFIG_ID: &str = "5b1f6f0e-3c1d-4a53-9d5e-0c2f3a7b8c9d";
 
-/// Its revision configures a plugin that Kong does not load.
-struct Leader;
+/// A leader whose revision configures a plugin that Kong does not load.
+struct FakeLeader;
 
 #[async_trait::async_trait]
-impl Exchange for Leader {
+impl Exchange for FakeLeader {
     async fn set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
-        let set = json!({"entries": [{"name": "hello", "id": ID, "config": {}}], "owned": [ID], "changed": [ID]});
+        let set = json!({"entries": [{"name": "hello", "id": CONFIG_ID, "config": {}}], "owned": [CONFIG_ID], "changed": [CONFIG_ID]});
         Ok(serde_json::from_str(&set.to_string()).unwrap())
     }
 
@@ -59,36 +62,40 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
         held: false,
         refused: <_>::default(),
     };
-    let idle = node_spec(&ClusterState::default(), &NodeId::parse("kong-1").unwrap());
-    let (spec, accepted) = watch::channel(None);
-    let (_renewed, lease) = watch::channel(Some(Instant::now() + 10 * deadline()));
-    let (report, mut reported) = watch::channel(None);
+    let idle_spec = node_spec(&ClusterState::default(), &NodeId::parse("kong-1").unwrap());
+    let (spec_sender, spec_receiver) = watch::channel(None);
+    let (_lease_sender, lease) = watch::channel(Some(Instant::now() + 10 * deadline()));
+    let (report_sender, mut report_receiver) = watch::channel(None);
     tokio::spawn(run(
         Arc::new(node.gateway()),
-        Arc::new(Leader),
-        accepted,
+        Arc::new(FakeLeader),
+        spec_receiver,
         lease,
-        report,
+        report_sender,
         CancellationToken::new(),
     ));
 
     // Taking the task away and giving it back starts the next round without its pause.
     for round in 1..=2 {
-        spec.send_replace(Some(NodeSpec {
+        spec_sender.send_replace(Some(NodeSpec {
             configs: Some(task.clone()),
-            ..idle.clone()
+            ..idle_spec.clone()
         }));
-        let done = reported.wait_for(|report| report.as_ref().is_some_and(ConfigReport::is_done));
-        let report = timeout(deadline(), done)
+        let final_report =
+            report_receiver.wait_for(|report| report.as_ref().is_some_and(ConfigReport::is_done));
+        let report = timeout(deadline(), final_report)
             .await
             .unwrap()
             .unwrap()
             .clone()
             .unwrap();
-        assert!(report.refused.contains_key(ID), "round {round}: {report:?}");
+        assert!(
+            report.refused.contains_key(CONFIG_ID),
+            "round {round}: {report:?}"
+        );
 
-        spec.send_replace(Some(idle.clone()));
-        timeout(deadline(), reported.wait_for(Option::is_none))
+        spec_sender.send_replace(Some(idle_spec.clone()));
+        timeout(deadline(), report_receiver.wait_for(Option::is_none))
             .await
             .unwrap()
             .unwrap();

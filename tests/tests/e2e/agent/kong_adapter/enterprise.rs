@@ -1,4 +1,5 @@
-//! Kong Enterprise, as far as the stand-in plays it: its licence and its token.
+//! Kong Enterprise, as far as the stand-in simulates it: its RBAC token, and a scratch Kong that
+//! has no licence.
 
 use std::fs;
 
@@ -10,11 +11,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use serde_json::json;
 
-use super::NO_CONFIGS;
+use super::boot_preflight;
 use crate::fixtures::node::{Node, SCHEMA, enact, handler};
 
 /// A started node with a database and these settings; `None` if the tests run on a real Kong.
-fn enterprise(more: &str) -> Option<Node> {
+fn start_enterprise(extra_conf: &str) -> Option<Node> {
     let mut node = Node::of_version("3.9.1.2")?;
     node.stop();
     let newer = node.path("kong-3.10.0.4");
@@ -22,7 +23,7 @@ fn enterprise(more: &str) -> Option<Node> {
     node.bin = newer;
 
     let database = format!(
-        "database = postgres\npg_host = {}\n{more}",
+        "database = postgres\npg_host = {}\n{extra_conf}",
         node.path("datastore").display()
     );
     node.write_conf(&node.read_conf().replace("database = off\n", &database));
@@ -32,7 +33,7 @@ fn enterprise(more: &str) -> Option<Node> {
 
 #[tokio::test]
 async fn the_token_goes_into_the_header_that_kong_names() {
-    let Some(node) = enterprise("enforce_rbac = on\nrbac_auth_header = X-Operator\n") else {
+    let Some(node) = start_enterprise("enforce_rbac = on\nrbac_auth_header = X-Operator\n") else {
         return;
     };
     let plugin = PluginName::parse("hello").unwrap();
@@ -43,25 +44,23 @@ async fn the_token_goes_into_the_header_that_kong_names() {
 
     fs::write(node.path("token"), "secret").unwrap();
     let credentials = Credentials::new(Some(node.path("token")), None, None);
-    assert_eq!(
-        Kong::new(KongConfig {
-            credentials,
-            ..node.config()
-        })
-        .scan(&plugin)
-        .await,
-        Ok(Vec::new())
-    );
+    let kong = Kong::new(KongConfig {
+        credentials,
+        ..node.config()
+    });
+    assert_eq!(kong.scan(&plugin).await, Ok(Vec::new()));
 }
 
 #[tokio::test]
-async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_says_so() {
-    let Some(node) = enterprise("") else { return };
+async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
+    let Some(node) = start_enterprise("") else {
+        return;
+    };
     let kong = node.gateway();
-    let first = node.plugin("hello", "1.0.0", "");
-    kong.preflight(&first, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+
+    // The preflight falls back to parsing, and the node reports that limitation.
+    let first = node.write_plugin("hello", "1.0.0", "");
+    boot_preflight(&kong, &first).await.unwrap();
     let limits = kong.observe().await.limits;
     assert!(
         limits
@@ -70,26 +69,23 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
         "{limits:?}"
     );
 
-    let broken = kong
-        .preflight(
-            &node.plugin("hello", "2.0.0", "end"),
-            Preflight::Boot,
-            NO_CONFIGS,
-        )
-        .await;
-    assert_eq!(broken.unwrap_err().code, Code::PLUGIN_SYNTAX_ERROR);
+    // Parsing still finds a broken plugin.
+    let outcome = boot_preflight(&kong, &node.write_plugin("hello", "2.0.0", "end")).await;
+    assert_eq!(outcome.unwrap_err().code, Code::PLUGIN_SYNTAX_ERROR);
 
+    // It also finds a stored configuration that the new schema rejects.
     enact(&kong, &first, &WantedPlugins::default())
         .await
         .unwrap();
     let (_, route) = node.send("POST", "/routes", json!({"paths": ["/a"]}));
     let body =
         json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
-    assert_eq!(node.send("POST", "/plugins", body).0, 201);
+    node.create("/plugins", body);
     let plugins = [(PluginName::parse("hello").unwrap(), Default::default())].into();
-    for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
-        let schema = SCHEMA.replace("default =", &format!("len_max = {limit}, default ="));
-        let next = node.link_dir(&[(
+
+    for (max_length, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
+        let schema = SCHEMA.replace("default =", &format!("len_max = {max_length}, default ="));
+        let upgrade = node.write_link_dir(&[(
             "hello",
             "2.0.0",
             &[
@@ -97,9 +93,10 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
                 ("schema.lua", &schema),
             ],
         )]);
-        let verdict = kong.preflight(&next, Preflight::Boot, &plugins).await;
+        let verdict = kong.preflight(&upgrade, Preflight::Boot, &plugins).await;
         assert_eq!(verdict.map_err(|failure| failure.code), expected);
     }
+
     let limits = kong.observe().await.limits;
     assert!(
         limits

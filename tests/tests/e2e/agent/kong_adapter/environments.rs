@@ -1,15 +1,15 @@
 //! Nodes with unusual environments, files and users.
 
 use kctl_node_agent::gateway::kong::Limits;
-use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_node_agent::gateway::{Preflight, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 
-use super::NO_CONFIGS;
-use crate::fixtures::node::{Node, enact, refused, rolled_back, without};
+use super::parse_preflight;
+use crate::fixtures::node::{Node, enact, expect_refused, expect_rolled_back, without};
 
 #[tokio::test]
-async fn settings_from_the_environment_survive() {
+async fn settings_from_the_environment_survive_a_change() {
     let node = Node::new("plugins = bundled\nlog_level = warn\n");
     let node = node.with_environment(&[
         ("KONG_LOG_LEVEL", "info"),
@@ -18,35 +18,22 @@ async fn settings_from_the_environment_survive() {
     ]);
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let settings = |node: &Node| {
-        let mut prepared = node.footprint().1;
-        prepared
-            .retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
-        prepared
-    };
-    let before = settings(&node);
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let before = node.unmanaged_settings();
     assert!(
         before.contains(&"log_level = info".to_owned()),
         "{before:?}"
     );
-    assert_eq!(
-        kong.preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await,
-        Ok(())
-    );
-    enact(&kong, &wanted, &without("hello", None))
-        .await
-        .unwrap();
-    assert_eq!(settings(&node), before);
+    assert_eq!(parse_preflight(&kong, &wanted).await, Ok(()));
+
+    enact(&kong, &wanted, &without("hello")).await.unwrap();
+    assert_eq!(node.unmanaged_settings(), before);
     assert_eq!(
         node.get("/").unwrap().1["configuration"]["log_level"],
         "info"
     );
+
+    // The node reports the name of the overridden setting, but not its value.
     let trouble = kong.observe().await.trouble.unwrap();
     assert_eq!(trouble.code, Code::CONF_NOT_IN_EFFECT);
     assert!(trouble.message.contains("log_level"), "{trouble}");
@@ -54,46 +41,41 @@ async fn settings_from_the_environment_survive() {
 }
 
 #[tokio::test]
-async fn plugins_from_the_environment_are_left_alone() {
+async fn a_change_is_refused_if_the_environment_sets_the_plugins() {
     let node = Node::new("plugins = bundled\n").with_environment(&[("KONG_PLUGINS", "key-auth")]);
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
+    let wanted = node.write_plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
-    assert_eq!(
-        kong.preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await
-        .unwrap_err()
-        .code,
-        Code::ENV_OVERRIDES_CONF
-    );
-    let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
+    let failure = parse_preflight(&kong, &wanted).await.unwrap_err();
+    assert_eq!(failure.code, Code::ENV_OVERRIDES_CONF);
+    let failure = expect_refused(enact(&kong, &wanted, &without("hello")).await);
     assert_eq!(failure.code, Code::ENV_OVERRIDES_CONF, "{failure}");
     assert_eq!(node.footprint(), footprint);
 }
 
 #[tokio::test]
-async fn files_around_kong_conf_are_respected() {
+async fn an_edit_keeps_the_symlink_and_mode_of_kong_conf_and_makes_a_backup() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
     let node = Node::new("");
-    let real = node.path("etc/kong.real.conf");
+    let link_target = node.path("etc/kong.real.conf");
     std::fs::create_dir(node.path("etc")).unwrap();
-    std::fs::rename(node.conf(), &real).unwrap();
-    symlink(&real, node.conf()).unwrap();
-    std::fs::set_permissions(&real, std::fs::Permissions::from_mode(0o640)).unwrap();
+    std::fs::rename(node.conf(), &link_target).unwrap();
+    symlink(&link_target, node.conf()).unwrap();
+    std::fs::set_permissions(&link_target, std::fs::Permissions::from_mode(0o640)).unwrap();
     node.start();
     let original = node.read_conf();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
-    enact(&kong, &wanted, &before).await.unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert!(std::fs::symlink_metadata(node.conf()).unwrap().is_symlink());
-    assert_eq!(std::fs::metadata(&real).unwrap().mode() & 0o7777, 0o640);
+    assert_eq!(
+        std::fs::metadata(&link_target).unwrap().mode() & 0o7777,
+        0o640
+    );
     assert_eq!(std::fs::read_dir(node.path("etc")).unwrap().count(), 1);
+
     let backups: Vec<_> = std::fs::read_dir(node.path("state/backup"))
         .unwrap()
         .map(|e| e.unwrap().path())
@@ -115,9 +97,9 @@ async fn a_configuration_that_would_lose_its_lua_path_is_not_changed() {
         Node::new("plugins = bundled\n").with_environment(&[("LUA_PATH", "/somewhere/?.lua;;")]);
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
+    let wanted = node.write_plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
-    let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
+    let failure = expect_refused(enact(&kong, &wanted, &without("hello")).await);
     assert_eq!(failure.code, Code::EFFECTIVE_CONFIG_DIFFERS, "{failure}");
     assert!(failure.message.contains("LUA_PATH"), "{failure}");
     assert_eq!(node.footprint(), footprint);
@@ -135,21 +117,22 @@ async fn a_kong_script_that_sets_lua_path_is_supported() {
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     node.bin = script;
     node.start();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
-    enact(&node.gateway(), &wanted, &before).await.unwrap();
-    enact(&node.gateway(), &before, &wanted).await.unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    enact(&node.gateway(), &wanted, &no_plugin).await.unwrap();
+    enact(&node.gateway(), &no_plugin, &wanted).await.unwrap();
 }
 
 #[tokio::test]
 async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
     let original = node.read_conf();
-    let env = || node.footprint().1;
-    let prepared = env();
+    let prepared_settings = node.footprint().prepared_settings;
+
+    // Unusable contents of kong.conf. `None` deletes the file.
     for (code, text) in [
         ("CONF_EMPTY", Some(String::new())),
         ("CONF_TOO_LARGE", Some("#".repeat(2 << 20))),
@@ -172,50 +155,34 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         if let Some(text) = &text {
             node.write_conf(text);
         }
-        assert_eq!(
-            refused(enact(&kong, &wanted, &before).await).code,
-            Code::parse(code)
-        );
-        assert_eq!(
-            kong.preflight(
-                &wanted,
-                kctl_node_agent::gateway::Preflight::Parse,
-                NO_CONFIGS
-            )
-            .await
-            .unwrap_err()
-            .code,
-            Code::parse(code)
-        );
+        let failure = expect_refused(enact(&kong, &wanted, &no_plugin).await);
+        assert_eq!(failure.code, Code::parse(code));
+
+        let failure = parse_preflight(&kong, &wanted).await.unwrap_err();
+        assert_eq!(failure.code, Code::parse(code));
         assert_eq!(std::fs::read_to_string(node.conf()).ok(), text, "{code}");
         node.write_conf(&original);
     }
+
+    // kong.conf is a directory.
     std::fs::remove_file(node.conf()).unwrap();
     std::fs::create_dir(node.conf()).unwrap();
-    assert_eq!(
-        kong.preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await
-        .unwrap_err()
-        .code,
-        Code::CONF_NOT_A_FILE
-    );
+    let failure = parse_preflight(&kong, &wanted).await.unwrap_err();
+    assert_eq!(failure.code, Code::CONF_NOT_A_FILE);
     assert_eq!(
         kong.observe().await.trouble.unwrap().code,
         Code::CONF_NOT_A_FILE
     );
     std::fs::remove_dir(node.conf()).unwrap();
     node.write_conf(&original);
+
+    // kong.conf is read-only.
     set_mode(&node.conf(), 0o444);
-    assert_eq!(
-        refused(enact(&kong, &wanted, &before).await).code,
-        Code::CONF_READ_ONLY
-    );
+    let failure = expect_refused(enact(&kong, &wanted, &no_plugin).await);
+    assert_eq!(failure.code, Code::CONF_READ_ONLY);
     set_mode(&node.conf(), 0o644);
 
+    // Unusable `kong` commands.
     let script = node.path("fake");
     for (code, text) in [
         ("KONG_HANGS", "#!/bin/sh\nsleep 600 & sleep 600\n"),
@@ -235,17 +202,15 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
             ..Limits::default()
         };
         let kong = node.gateway_on(script.clone(), limits);
-        assert_eq!(
-            refused(enact(&kong, &wanted, &before).await).code,
-            Code::parse(code)
-        );
+        let failure = expect_refused(enact(&kong, &wanted, &no_plugin).await);
+        assert_eq!(failure.code, Code::parse(code));
     }
+
     let kong = node.gateway_on(node.path("nothing"), Limits::default());
-    assert_eq!(
-        refused(enact(&kong, &wanted, &before).await).code,
-        Code::KONG_NOT_FOUND
-    );
-    assert_eq!((node.read_conf(), env()), (original, prepared));
+    let failure = expect_refused(enact(&kong, &wanted, &no_plugin).await);
+    assert_eq!(failure.code, Code::KONG_NOT_FOUND);
+    assert_eq!(node.read_conf(), original);
+    assert_eq!(node.footprint().prepared_settings, prepared_settings);
 }
 
 fn set_mode(path: &std::path::Path, mode: u32) {
@@ -260,35 +225,28 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     if !rustix::process::geteuid().is_root() {
         return skip("only root can run Kong as another user");
     }
+
     let node = Node::new("plugins = bundled\nlog_level = info\n").run_by(NOBODY);
     node.start();
     let owner = |path: std::path::PathBuf| std::fs::metadata(path).unwrap().uid();
     let kong = node.gateway_with(Preflight::Boot);
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
-    assert_eq!(
-        kong.preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await,
-        Ok(())
-    );
-    enact(&kong, &wanted, &before).await.unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    assert_eq!(parse_preflight(&kong, &wanted).await, Ok(()));
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert_eq!(owner(node.prefix().join(".kong_env")), NOBODY);
     assert_eq!(owner(node.conf()), 0);
+
     // Files that the workers cannot read are found, although root could read them.
-    let hidden = node.plugin("hello", "1.1.0", "");
-    let directory = hidden.link_dir.clone().unwrap().join("kong/plugins/hello");
+    let unreadable_release = node.write_plugin("hello", "1.1.0", "");
+    let directory = unreadable_release
+        .link_dir
+        .clone()
+        .unwrap()
+        .join("kong/plugins/hello");
     set_mode(&directory.join("handler.lua"), 0o644);
     set_mode(&directory.join("schema.lua"), 0o600);
-    let failure = kong
-        .preflight(
-            &hidden,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS,
-        )
+    let failure = parse_preflight(&kong, &unreadable_release)
         .await
         .unwrap_err();
     assert!(
@@ -298,7 +256,8 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
         ),
         "{failure}"
     );
-    let failure = rolled_back(enact(&kong, &hidden, &wanted).await);
+
+    let failure = expect_rolled_back(enact(&kong, &unreadable_release, &wanted).await);
     eprintln!("{failure}");
     assert_eq!(kong.proven(&wanted).await, Ok(()));
 }

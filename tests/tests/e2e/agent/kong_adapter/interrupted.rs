@@ -3,24 +3,23 @@
 use kctl_node_agent::gateway::{Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;
 
-use crate::fixtures::node::{Node, enact, rolled_back, without};
+use crate::fixtures::node::{Node, enact, expect_rolled_back, without};
 
 #[tokio::test]
 async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
     let original = node.read_conf();
-    let wanted = node.plugin(
+    let wanted = node.write_plugin(
         "hello",
         "1.0.0",
         "function H:init_worker() error('boom') end",
     );
     let before = WantedPlugins::default();
+
     // `before` does not name the plugin, but the agent remembers that it added it.
-    assert_eq!(
-        rolled_back(enact(&kong, &wanted, &before).await).code,
-        Code::INIT_WORKER_FAILED
-    );
+    let failure = expect_rolled_back(enact(&kong, &wanted, &before).await);
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED);
     assert_eq!(node.read_conf(), original);
     assert_eq!(node.loaded("hello"), None);
 }
@@ -29,47 +28,46 @@ async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
 async fn a_killed_agent_finishes_the_change() {
     let node = Node::started("plugins = bundled\n");
     let original = node.read_conf();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let without = without("hello", None);
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+
+    // Install and remove in turns, and interrupt each pair 20 ms later than the one before.
     for step in 0..24 {
         let (to, from) = if step % 2 == 0 {
-            (&wanted, &without)
+            (&wanted, &no_plugin)
         } else {
-            (&without, &wanted)
+            (&no_plugin, &wanted)
         };
         let limit = std::time::Duration::from_millis(20 * (step / 2));
+
         // A timeout drops the agent in the middle of its work, and kills its commands.
-        let _given_up = tokio::time::timeout(limit, enact(&node.gateway(), to, from)).await;
+        let _ = tokio::time::timeout(limit, enact(&node.gateway(), to, from)).await;
         let kong = node.gateway();
         assert_eq!(enact(&kong, to, from).await, Ok(()), "step {step}");
         assert_eq!(node.loaded("hello").is_some(), step % 2 == 0);
         assert_eq!(kong.proven(to).await, Ok(()));
     }
     assert_eq!(node.read_conf(), original);
-    assert_eq!(
-        std::fs::read_dir(node.temp.path())
-            .unwrap()
-            .filter(|e| e
-                .as_ref()
-                .unwrap()
-                .file_name()
-                .to_string_lossy()
-                .contains("kctl-new"))
-            .count(),
-        0
-    );
+
+    // No temporary copy of kong.conf is left.
+    for entry in std::fs::read_dir(node.temp.path()).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(!name.to_string_lossy().contains("kctl-new"), "{name:?}");
+    }
 }
 
 #[tokio::test]
 async fn an_interrupted_prepare_does_not_prevent_the_next_change() {
     let node = Node::started("plugins = bundled\nlog_level = warn\n");
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let without = without("hello", None);
-    enact(&kong, &wanted, &without).await.unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
+
+    // Simulate a `kong prepare` that ended before it wrote this file.
     std::fs::remove_file(node.prefix().join(".kong_env")).unwrap();
     let kong = node.gateway();
-    enact(&kong, &without, &wanted).await.unwrap();
+    enact(&kong, &no_plugin, &wanted).await.unwrap();
     assert_eq!(node.loaded("hello"), None);
-    assert_eq!(kong.proven(&without).await, Ok(()));
+    assert_eq!(kong.proven(&no_plugin).await, Ok(()));
 }

@@ -7,7 +7,7 @@ use kctl_tests::process::kill;
 use kctl_tests::wait::{saw, until_async};
 use serde_json::json;
 
-use super::NO_CONFIGS;
+use super::parse_preflight;
 use crate::fixtures::node::{Node, enact, get, handler, without};
 
 #[tokio::test]
@@ -15,37 +15,32 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
     let node = Node::started("");
     let conf = node.read_conf();
     let kong = node.gateway();
-    let before = without("hello", None);
-    let wanted = node.plugin("hello", "1.0.0", "");
-    assert_eq!(
-        kong.preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await,
-        Ok(())
-    );
+    let no_plugin = without("hello");
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    assert_eq!(parse_preflight(&kong, &wanted).await, Ok(()));
     assert_eq!(node.read_conf(), conf);
-    enact(&kong, &wanted, &before).await.unwrap();
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
     assert_eq!(kong.proven(&wanted).await, Ok(()));
 
     // Repeating the change does nothing and sends no SIGHUP. Another agent on the same node sees the same state.
     let workers = node.workers();
-    enact(&kong, &wanted, &before).await.unwrap();
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
     let kong = node.gateway();
-    enact(&kong, &wanted, &before).await.unwrap();
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert_eq!(node.workers(), workers);
 
-    let seen = kong.observe().await;
-    assert_eq!(seen.facts.state, KongState::Running);
-    assert_eq!(seen.conf_link_dir, wanted.link_dir);
-    assert_eq!(seen.prepared_link_dir, wanted.link_dir);
-    assert_eq!(seen.loaded.unwrap()["hello"].as_deref(), Some("1.0.0"));
-    assert_eq!(seen.trouble, None);
+    let observation = kong.observe().await;
+    assert_eq!(observation.facts.state, KongState::Running);
+    assert_eq!(observation.conf_link_dir, wanted.link_dir);
+    assert_eq!(observation.prepared_link_dir, wanted.link_dir);
+    assert_eq!(
+        observation.loaded.unwrap()["hello"].as_deref(),
+        Some("1.0.0")
+    );
+    assert_eq!(observation.trouble, None);
 
-    enact(&kong, &before, &wanted).await.unwrap();
+    enact(&kong, &no_plugin, &wanted).await.unwrap();
     assert_eq!(node.loaded("hello"), None);
     assert_eq!(node.read_conf(), conf);
 }
@@ -54,23 +49,24 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
 async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
     let node = Node::started("plugins = bundled # mine\nlua_package_path = /nowhere/?.lua;;\n");
     let kong = node.gateway();
-    let first = node.plugin("hello", "1.0.0", "");
-    enact(&kong, &first, &without("hello", None)).await.unwrap();
+    let first = node.write_plugin("hello", "1.0.0", "");
+    enact(&kong, &first, &without("hello")).await.unwrap();
     let workers = node.workers();
-    let second = node.plugin("hello", "1.0.0", "local changed = true");
+    let second = node.write_plugin("hello", "1.0.0", "local changed = true");
     assert_eq!(
         kong.proven(&second).await.unwrap_err().code,
         Code::NOT_CONFIGURED
     );
     enact(&kong, &second, &first).await.unwrap();
     assert_ne!(node.workers(), workers);
+
     // If the files differ from the digest, the verification fails, although the plugin runs.
-    let place = second
+    let handler_file = second
         .link_dir
         .clone()
         .unwrap()
         .join("kong/plugins/hello/handler.lua");
-    std::fs::write(place, handler("1.0.0", "-- tampered")).unwrap();
+    std::fs::write(handler_file, handler("1.0.0", "-- tampered")).unwrap();
     assert_eq!(
         kong.proven(&second).await.unwrap_err().code,
         Code::FILES_CHANGED
@@ -78,7 +74,7 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
 }
 
 #[tokio::test]
-async fn a_declarative_file_stays_in_force() {
+async fn a_reload_loads_the_declarative_file_unless_that_loses_entities() {
     let node = Node::new("");
     let file = node.path("kong.yml");
     std::fs::write(
@@ -93,32 +89,30 @@ async fn a_declarative_file_stays_in_force() {
     ));
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let without = without("hello", None);
-    let settings = |node: &Node| {
-        let mut prepared = node.footprint().1;
-        prepared
-            .retain(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"));
-        prepared
-    };
-    let before = settings(&node);
-    enact(&kong, &wanted, &without).await.unwrap();
-    assert_eq!(settings(&node), before);
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    let before = node.unmanaged_settings();
+    enact(&kong, &wanted, &no_plugin).await.unwrap();
+    assert_eq!(node.unmanaged_settings(), before);
+
+    // A reload would load the edited file and lose the service s1, so the change is refused.
     std::fs::write(
         &file,
         "_format_version: \"3.0\"\nservices:\n- name: s2\n  url: http://127.0.0.1:9\n",
     )
     .unwrap();
-    let refused = enact(&kong, &without, &wanted).await.unwrap_err();
+    let error = enact(&kong, &no_plugin, &wanted).await.unwrap_err();
     assert!(
-        format!("{refused:?}").contains("service s1 is only in Kong"),
-        "{refused:?}"
+        format!("{error:?}").contains("service s1 is only in Kong"),
+        "{error:?}"
     );
 
-    let both = std::fs::read_to_string(&file).unwrap() + "- name: s1\n  url: http://127.0.0.1:9\n";
-    std::fs::write(&file, both).unwrap();
-    enact(&kong, &without, &wanted).await.unwrap();
-    assert_eq!(settings(&node), before);
+    // A file that only adds a service is loaded.
+    let both_services =
+        std::fs::read_to_string(&file).unwrap() + "- name: s1\n  url: http://127.0.0.1:9\n";
+    std::fs::write(&file, both_services).unwrap();
+    enact(&kong, &no_plugin, &wanted).await.unwrap();
+    assert_eq!(node.unmanaged_settings(), before);
     kctl_tests::until("the new file's service", || {
         (node.get("/services/s2").ok()?.0 == 200).then_some(())
     });
@@ -128,18 +122,20 @@ async fn a_declarative_file_stays_in_force() {
 async fn a_foreign_reload_does_not_confuse_the_verification() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+
     // Another process reloads Kong when the verification begins, and just before the agent's own reload.
     let progress = |word: StepWord| {
         if matches!(word, StepWord::Reloading | StepWord::Proving) {
             node.signal("HUP");
         }
     };
-    kong.enact(&wanted, &before, &Default::default(), &progress)
+    kong.enact(&wanted, &no_plugin, &Default::default(), &progress)
         .await
         .unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
+
     // The second foreign reload may still be running.
     until_async("the proof", || async {
         saw(kong.proven(&wanted).await).ok()
@@ -151,42 +147,46 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
 async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
-    let first = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
-    enact(&kong, &first, &before).await.unwrap();
+    let first = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    enact(&kong, &first, &no_plugin).await.unwrap();
+
     // kong.conf was edited and prepared by hand, but Kong did not reload, so it still runs the old configuration.
-    let second = node.plugin("hello", "1.0.0", "local other = true");
+    let second = node.write_plugin("hello", "1.0.0", "local other = true");
     let [old, new] = [&first, &second].map(|w| w.link_dir.clone().unwrap().display().to_string());
     node.write_conf(&node.read_conf().replace(&old, &new));
     let conf = node.conf();
     let prefix = node.prefix();
-    assert!(
-        node.kong(&[
-            "prepare",
-            "-c",
-            conf.to_str().unwrap(),
-            "-p",
-            prefix.to_str().unwrap()
-        ])
-        .status
-        .success()
-    );
+    let output = node.kong(&[
+        "prepare",
+        "-c",
+        conf.to_str().unwrap(),
+        "-p",
+        prefix.to_str().unwrap(),
+    ]);
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(
         kong.proven(&first).await.unwrap_err().code,
         Code::NOT_CONFIGURED
     );
     assert!(kong.proven(&second).await.is_err());
+
     // Kong replaces killed workers by new ones with the old code. They are newer than the prepared configuration.
     let workers = node.workers();
-    workers.iter().for_each(|pid| kill(&(*pid).into()));
+    for pid in &workers {
+        kill(&(*pid).into());
+    }
+
     kctl_tests::until("new workers", || {
-        let now: Vec<i64> = node.get("/").ok()?.1["pids"]["workers"]
+        let new_workers: Vec<i64> = node.get("/").ok()?.1["pids"]["workers"]
             .as_array()?
             .iter()
             .filter_map(|v| v.as_i64())
             .collect();
-        (now.len() == 2 && now.iter().all(|pid| !workers.contains(pid))).then_some(())
+        (new_workers.len() == 2 && new_workers.iter().all(|pid| !workers.contains(pid)))
+            .then_some(())
     });
+
     // A worker that was just started does not have its process title yet.
     let code = until_async("the titles of the workers", || async {
         let code = saw(kong.proven(&second).await).unwrap_err().code;
@@ -201,20 +201,21 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
 async fn the_link_dir_of_old_workers_stays_in_use() {
     let node = Node::started("");
     let kong = node.gateway();
-    let first = node.plugin("hello", "1.0.0", "");
-    let before = without("hello", None);
-    enact(&kong, &first, &before).await.unwrap();
+    let first = node.write_plugin("hello", "1.0.0", "");
+    let no_plugin = without("hello");
+    enact(&kong, &first, &no_plugin).await.unwrap();
+
     // An upstream that answers only when the test allows it.
     let upstream = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = upstream.local_addr().unwrap().port();
-    let (begun, has_begun) = std::sync::mpsc::channel();
-    let (go_on, may_go_on) = std::sync::mpsc::channel::<()>();
+    let (request_arrived, wait_for_request) = std::sync::mpsc::channel();
+    let (allow_response, wait_for_permission) = std::sync::mpsc::channel::<()>();
     std::thread::spawn(move || {
         use std::io::{Read as _, Write as _};
         let (mut stream, _) = upstream.accept().unwrap();
         let _some = stream.read(&mut [0; 4096]).unwrap();
-        begun.send(()).unwrap();
-        may_go_on.recv().unwrap();
+        request_arrived.send(()).unwrap();
+        wait_for_permission.recv().unwrap();
         stream
             .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nslow")
             .unwrap();
@@ -228,81 +229,83 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
             get(&proxy).ok().filter(|(code, _)| *code == 200)
         })
     });
+
     // Right after the reload workers can miss a new configuration, so send it until a request arrives.
     kctl_tests::until("the request to reach the upstream", || {
-        assert_eq!(
-            node.send("POST", "/config", json!({ "config": text })).0,
-            201
-        );
-        has_begun
+        node.create("/config", json!({ "config": text }));
+        wait_for_request
             .recv_timeout(std::time::Duration::from_secs(2))
             .ok()
     });
 
-    let second = node.plugin("hello", "2.0.0", "");
+    // The open request keeps a worker with the first release alive during the upgrade.
+    let second = node.write_plugin("hello", "2.0.0", "");
     enact(&kong, &second, &first).await.unwrap();
-    let seen = kong.observe().await;
-    assert!(seen.facts.old_workers >= 1);
+    let observation = kong.observe().await;
+    assert!(observation.facts.old_workers >= 1);
     assert!(
-        seen.old_link_dirs
+        observation
+            .old_link_dirs
             .contains(first.link_dir.as_ref().unwrap()),
         "{:?}",
-        seen.old_link_dirs
-    );
-    // Without its saved state the agent must assume that every link directory is in use.
-    std::fs::remove_file(node.path("state/kong.json")).unwrap();
-    let seen = node.gateway().observe().await;
-    assert!(
-        seen.old_link_dirs
-            .contains(first.link_dir.as_ref().unwrap()),
-        "{:?}",
-        seen.old_link_dirs
+        observation.old_link_dirs
     );
 
-    go_on.send(()).unwrap();
+    // Without its saved state the agent must assume that every link directory is in use.
+    std::fs::remove_file(node.path("state/kong.json")).unwrap();
+    let observation = node.gateway().observe().await;
+    assert!(
+        observation
+            .old_link_dirs
+            .contains(first.link_dir.as_ref().unwrap()),
+        "{:?}",
+        observation.old_link_dirs
+    );
+
+    allow_response.send(()).unwrap();
     assert_eq!(request.join().unwrap().0, 200);
     until_async("the old workers to end", || async {
-        let seen = saw(kong.observe().await);
-        let is_in_use = seen
+        let observation = saw(kong.observe().await);
+        let is_in_use = observation
             .old_link_dirs
             .contains(first.link_dir.as_ref().unwrap());
-        (seen.facts.old_workers == 0 && !is_in_use).then_some(())
+        (observation.facts.old_workers == 0 && !is_in_use).then_some(())
     })
     .await;
 }
 
-/// Otherwise the proof would never hold, and the agent would repeat the change on every turn.
+/// If the plugin did not count as loaded, the agent would repeat the change forever.
 #[tokio::test]
 async fn a_proven_plugin_is_seen_as_loaded_if_the_admin_listener_is_unusable() {
     let node = Node::new("");
+    // `admin_listen` is the line before `status_listen`. Make it expect the PROXY protocol.
     node.write_conf(
         &node
             .read_conf()
             .replace("\nstatus_listen", " proxy_protocol\nstatus_listen"),
     );
-    assert!(
-        node.kong(&["start", "-c", node.conf().to_str().unwrap()])
-            .status
-            .success()
-    );
+    let output = node.kong(&["start", "-c", node.conf().to_str().unwrap()]);
+    assert!(output.status.success(), "{output:?}");
+
     let status = format!("http://127.0.0.1:{}/status", node.ports[2]);
     kctl_tests::until("the Status API", || get(&status).ok());
     let kong = node.gateway();
     enact(
         &kong,
-        &node.plugin("hello", "1.0.0", ""),
-        &without("hello", None),
+        &node.write_plugin("hello", "1.0.0", ""),
+        &without("hello"),
     )
     .await
     .unwrap();
 
-    let seen = kong.observe().await;
+    let observation = kong.observe().await;
     assert_eq!(
-        seen.trouble.map(|trouble| trouble.code),
+        observation.trouble.map(|trouble| trouble.code),
         Some(Code::ADMIN_API_UNREACHABLE)
     );
     assert!(
-        seen.loaded
+        observation
+            .loaded
             .is_some_and(|loaded| loaded.contains_key("hello"))
     );
 }

@@ -1,4 +1,7 @@
-//! In an upgrade, the agent either edits Kong's prepared files or runs `kong prepare`.
+//! How an upgrade updates the files that `kong prepare` generates in Kong's prefix.
+//!
+//! If only the link directory changes, the agent edits its path in these files. If anything else
+//! may have changed, it runs `kong prepare` again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,30 +12,38 @@ use kctl_node_agent::gateway::kong::{Kong, Limits};
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 
-use super::scratch::wrapped;
-use crate::fixtures::node::{Node, enact, refused, without};
+use super::scratch::write_kong_wrapper;
+use crate::fixtures::node::{Node, enact, expect_refused, without};
+
+const NOBODY: u32 = 65534;
+
+#[derive(Debug, PartialEq)]
+struct PreparedFile {
+    owner: u32,
+    mode: u32,
+    /// A set, because Kong writes some lines in random order.
+    lines: BTreeSet<String>,
+}
 
 /// A node that runs a plugin, with an adapter whose commands are recorded.
-struct Installed {
+struct NodeWithPlugin {
     node: Node,
     kong: Kong,
     running: WantedPlugins,
     upgrades: usize,
 }
 
-impl Installed {
-    async fn on(node: Node) -> Self {
-        let record = node.path("commands");
-        fs::write(&record, "").unwrap();
-        std::os::unix::fs::chown(&record, node.user, None).unwrap();
-        let bin = wrapped(&node, &format!("echo \"$*\" >>{}", record.display()));
+impl NodeWithPlugin {
+    async fn start(node: Node) -> Self {
+        let command_log = node.path("commands");
+        fs::write(&command_log, "").unwrap();
+        std::os::unix::fs::chown(&command_log, node.user, None).unwrap();
+        let bin = write_kong_wrapper(&node, &format!("echo \"$*\" >>{}", command_log.display()));
         node.start();
 
         let kong = node.gateway_on(bin, Limits::default());
-        let running = node.plugin("hello", "1.0.0", "");
-        enact(&kong, &running, &without("hello", None))
-            .await
-            .unwrap();
+        let running = node.write_plugin("hello", "1.0.0", "");
+        enact(&kong, &running, &without("hello")).await.unwrap();
         Self {
             node,
             kong,
@@ -42,45 +53,40 @@ impl Installed {
     }
 
     /// Upgrades the plugin, and returns whether `kong prepare` ran in the node's prefix.
-    async fn upgrade_prepares(&mut self) -> bool {
+    async fn upgrade_runs_prepare(&mut self) -> bool {
         self.upgrades += 1;
-        let record = self.node.path("commands");
+        let command_log = self.node.path("commands");
         let version = format!("1.{}.0", self.upgrades);
-        fs::write(&record, "").unwrap();
-        let wanted = self.node.plugin("hello", &version, "");
+        fs::write(&command_log, "").unwrap();
+        let wanted = self.node.write_plugin("hello", &version, "");
         enact(&self.kong, &wanted, &self.running).await.unwrap();
         assert_eq!(self.node.loaded("hello"), Some(version));
         self.running = wanted;
 
         let prefix = format!("-p {}", self.node.prefix().display());
-        fs::read_to_string(record)
+        fs::read_to_string(command_log)
             .unwrap()
             .lines()
             .any(|line| line.starts_with("prepare") && line.contains(&prefix))
     }
 
-    /// The owner, mode and lines of each prepared file. Kong writes some lines in random order.
-    fn prepared(&self) -> BTreeMap<String, (u32, u32, BTreeSet<String>)> {
-        let names = fs::read_dir(self.node.prefix())
-            .unwrap()
-            .map(|e| e.unwrap().file_name().into_string().unwrap());
-        let names = names.filter(|name| {
-            name == ".kong_env" || name.ends_with(".conf") || name.ends_with(".part")
-        });
-        let read = |name: String| {
-            let path = self.node.prefix().join(&name);
-            let file = fs::metadata(&path).unwrap();
-            let text = fs::read_to_string(&path).unwrap();
-            (
-                name,
-                (
-                    file.uid(),
-                    file.mode(),
-                    text.lines().map(str::to_owned).collect(),
-                ),
-            )
-        };
-        names.map(read).collect()
+    fn prepared_files(&self) -> BTreeMap<String, PreparedFile> {
+        let mut files = BTreeMap::new();
+        for entry in fs::read_dir(self.node.prefix()).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            if name == ".kong_env" || name.ends_with(".conf") || name.ends_with(".part") {
+                let path = self.node.prefix().join(&name);
+                let metadata = fs::metadata(&path).unwrap();
+                let text = fs::read_to_string(&path).unwrap();
+                let file = PreparedFile {
+                    owner: metadata.uid(),
+                    mode: metadata.mode(),
+                    lines: text.lines().map(str::to_owned).collect(),
+                };
+                files.insert(name, file);
+            }
+        }
+        files
     }
 }
 
@@ -89,26 +95,23 @@ async fn an_upgrade_leaves_the_files_that_kong_would_have_prepared() {
     // `kong start` of version 3.4 sets this value anyway, and the agent keeps it.
     let mut node = Node::new("pg_timeout = 60000\n");
     if rustix::process::geteuid().is_root() {
-        node = node.run_by(65534);
+        node = node.run_by(NOBODY);
     } else {
         skip("only root can run Kong as another user");
     }
-    let mut installed = Installed::on(node).await;
+    let mut fixture = NodeWithPlugin::start(node).await;
 
-    // The link directories' names get longer, and one begins with another.
+    // Ten upgrades reach `gen/10`, whose name is longer than `gen/9` and begins with `gen/1`.
     for _ in 0..10 {
-        assert!(!installed.upgrade_prepares().await);
+        assert!(!fixture.upgrade_runs_prepare().await);
     }
 
-    let edited = installed.prepared();
-    assert!(
-        installed
-            .node
-            .kong(&["prepare", "-c", installed.node.conf().to_str().unwrap()])
-            .status
-            .success()
-    );
-    assert_eq!(edited, installed.prepared());
+    let edited_files = fixture.prepared_files();
+    let output = fixture
+        .node
+        .kong(&["prepare", "-c", fixture.node.conf().to_str().unwrap()]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(edited_files, fixture.prepared_files());
 }
 
 #[tokio::test]
@@ -121,20 +124,20 @@ async fn kong_prepares_once_after_a_change_of_kong_conf_or_of_a_file_that_it_nam
         node.read_conf(),
         hosts.display()
     ));
-    let mut installed = Installed::on(node).await;
+    let mut fixture = NodeWithPlugin::start(node).await;
 
-    for file in [hosts, installed.node.conf()] {
-        assert!(!installed.upgrade_prepares().await);
+    for file in [hosts, fixture.node.conf()] {
+        assert!(!fixture.upgrade_runs_prepare().await);
         fs::write(&file, fs::read_to_string(&file).unwrap() + "# edited\n").unwrap();
-        assert!(installed.upgrade_prepares().await, "{}", file.display());
+        assert!(fixture.upgrade_runs_prepare().await, "{}", file.display());
     }
-    assert!(!installed.upgrade_prepares().await);
+    assert!(!fixture.upgrade_runs_prepare().await);
 }
 
 #[tokio::test]
 async fn files_that_nginx_rejects_are_not_loaded() {
     let node = Node::new("");
-    // A file that is missing in the prefix raises no doubt by itself.
+    // The file is in the prefix, so its absence alone does not make the agent run `kong prepare`.
     let included = node.prefix().join("included.conf");
     fs::create_dir(node.prefix()).unwrap();
     fs::write(&included, "").unwrap();
@@ -143,19 +146,21 @@ async fn files_that_nginx_rejects_are_not_loaded() {
         node.read_conf(),
         included.display()
     ));
-    let Installed {
+    let NodeWithPlugin {
         node,
         kong,
         running,
         ..
-    } = Installed::on(node).await;
+    } = NodeWithPlugin::start(node).await;
     let conf = node.read_conf();
     let workers = node.workers();
 
     fs::remove_file(included).unwrap();
-    let failure = refused(enact(&kong, &node.plugin("hello", "2.0.0", ""), &running).await);
+    let failure =
+        expect_refused(enact(&kong, &node.write_plugin("hello", "2.0.0", ""), &running).await);
 
     assert_eq!(failure.code, Code::PREPARE_FAILED);
     assert!(failure.message.contains("included.conf"), "{failure}");
-    assert_eq!((node.read_conf(), node.workers()), (conf, workers));
+    assert_eq!(node.read_conf(), conf);
+    assert_eq!(node.workers(), workers);
 }

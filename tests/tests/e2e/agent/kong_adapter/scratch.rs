@@ -1,4 +1,7 @@
-//! What a scratch Kong takes from its node, and what it reports when it cannot run.
+//! The scratch Kong: a second Kong in a temporary prefix, in which a preflight tests plugins.
+//!
+//! It must touch nothing of the running Kong (I20). These tests check which settings it inherits,
+//! and what the agent reports when it cannot run.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,15 +15,18 @@ use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::{skip, until};
 
-use super::NO_CONFIGS;
-use crate::fixtures::node::{Node, enact, refused};
+use super::{NO_CONFIGS, boot_preflight};
+use crate::fixtures::node::{Node, enact, expect_refused};
 
-/// An executable that runs the shell code `first`, and then Kong.
-pub fn wrapped(node: &Node, first: &str) -> PathBuf {
+/// An executable that runs `shell_code`, and then Kong.
+pub fn write_kong_wrapper(node: &Node, shell_code: &str) -> PathBuf {
     let path = node.path("wrapped");
     fs::write(
         &path,
-        format!("#!/bin/sh\n{first}\nexec {} \"$@\"\n", node.bin.display()),
+        format!(
+            "#!/bin/sh\n{shell_code}\nexec {} \"$@\"\n",
+            node.bin.display()
+        ),
     )
     .unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -30,59 +36,52 @@ pub fn wrapped(node: &Node, first: &str) -> PathBuf {
 #[tokio::test]
 async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
     let port = ports::reserve(1).unwrap()[0];
-    let theirs = format!(
-        "debug_listen = 127.0.0.1:{port}\nportal_gui_listen = 127.0.0.1:{port}\nfuture_cmd = /theirs\n\
-         tracing_write_endpoint = /theirs\nlua_max_post_args = 77\n"
+    // Of these settings, only `lua_max_post_args` is safe to inherit.
+    let node_settings = format!(
+        "debug_listen = 127.0.0.1:{port}\nportal_gui_listen = 127.0.0.1:{port}\nfuture_cmd = /node-only\n\
+         tracing_write_endpoint = /node-only\nlua_max_post_args = 77\n"
     );
-    let node = Node::new(&theirs).with_environment(&[("KONG_PG_HOST", "/theirs")]);
+    let node = Node::new(&node_settings).with_environment(&[("KONG_PG_HOST", "/node-only")]);
     node.start();
-    let seen = node.path("seen");
-    let bin = wrapped(
+
+    // Record the environment and the kong.conf of the scratch Kong.
+    let recording = node.path("seen");
+    let bin = write_kong_wrapper(
         &node,
         &format!(
             "[ \"$1\" = start ] && (env; cat \"$3\") >{}",
-            seen.display()
+            recording.display()
         ),
     );
 
     let kong = node.gateway_on(bin, Limits::default());
-    kong.preflight(
-        &node.plugin("hello", "1.0.0", ""),
-        Preflight::Boot,
-        NO_CONFIGS,
-    )
-    .await
-    .unwrap();
-    let seen = fs::read_to_string(seen).unwrap();
-    assert!(seen.contains("lua_max_post_args = 77"), "{seen}");
-    assert!(!seen.contains("/theirs"), "{seen}");
-    assert!(!seen.contains(&format!(":{port}")), "{seen}");
+    boot_preflight(&kong, &node.write_plugin("hello", "1.0.0", ""))
+        .await
+        .unwrap();
+    let recording = fs::read_to_string(recording).unwrap();
+    assert!(recording.contains("lua_max_post_args = 77"), "{recording}");
+    assert!(!recording.contains("/node-only"), "{recording}");
+    assert!(!recording.contains(&format!(":{port}")), "{recording}");
 }
 
 #[tokio::test]
-async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_does_not() {
+async fn a_scratch_kong_inherits_the_environment_of_the_running_kong() {
     if !rustix::process::geteuid().is_root() {
         return skip("reading the memory of Kong's master may need root");
     }
     let node = Node::new("").with_environment(&[("HELLO_REGION", "north")]);
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))");
-    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))");
+    boot_preflight(&kong, &wanted).await.unwrap();
 
+    // The agent saved the master's variables, so it still has them while Kong is down.
     node.stop();
-    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    boot_preflight(&kong, &wanted).await.unwrap();
 
+    // Without the saved variables the plugin fails, and the error says how to supply them.
     fs::remove_file(node.path("state/master.json")).unwrap();
-    let failure = node
-        .gateway()
-        .preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap_err();
+    let failure = boot_preflight(&node.gateway(), &wanted).await.unwrap_err();
     assert!(
         failure.message.contains("set it for the agent too"),
         "{failure}"
@@ -93,7 +92,7 @@ async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_doe
 async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
     let node = Node::new("");
     let store = node.path("store");
-    let away = node.path("away");
+    let moved_store = node.path("away");
     node.write_conf(&format!(
         "{}lmdb_environment_path = {}\n",
         node.read_conf(),
@@ -101,15 +100,13 @@ async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
     ));
     node.start();
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
+    let wanted = node.write_plugin("hello", "1.0.0", "");
 
     // Kong creates a store that is missing.
-    fs::rename(&store, &away).unwrap();
-    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    fs::rename(&store, &moved_store).unwrap();
+    boot_preflight(&kong, &wanted).await.unwrap();
     assert!(!store.exists());
-    fs::rename(&away, &store).unwrap();
+    fs::rename(&moved_store, &store).unwrap();
     enact(&kong, &wanted, &WantedPlugins::default())
         .await
         .unwrap();
@@ -122,17 +119,21 @@ async fn a_template_for_a_database_needs_no_lmdb() {
     };
     let conf = node.conf();
     let template = node.path("custom.template");
-    fs::write(&template, "pid pids/nginx.pid;\nerror_log logs/error.log notice;\nworker_processes 2;\nevents { worker_connections 4096; }\nhttp {\n include 'nginx-kong.conf';\n}\n")
-        .unwrap();
+    let text = "pid pids/nginx.pid;\n\
+        error_log logs/error.log notice;\n\
+        worker_processes 2;\n\
+        events { worker_connections 4096; }\n\
+        http {\n include 'nginx-kong.conf';\n}\n";
+    fs::write(&template, text).unwrap();
     node.stop();
-    let started = node.kong(&[
+    let output = node.kong(&[
         "start",
         "-c",
         conf.to_str().unwrap(),
         "--nginx-conf",
         template.to_str().unwrap(),
     ]);
-    assert!(started.status.success(), "{started:?}");
+    assert!(output.status.success(), "{output:?}");
     until("both workers", || {
         node.get("/").ok()?.1["pids"]["workers"].get(1).map(drop)
     });
@@ -141,10 +142,8 @@ async fn a_template_for_a_database_needs_no_lmdb() {
         nginx_conf: Some(template),
         ..node.config()
     });
-    let wanted = node.plugin("hello", "1.0.0", "");
-    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    boot_preflight(&kong, &wanted).await.unwrap();
     enact(&kong, &wanted, &WantedPlugins::default())
         .await
         .unwrap();
@@ -166,31 +165,29 @@ async fn commands_run_as_kongs_master_whoever_owns_the_prefix() {
     );
 
     let kong = node.gateway();
-    let wanted = node.plugin("hello", "1.0.0", "");
-    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    boot_preflight(&kong, &wanted).await.unwrap();
     enact(&kong, &wanted, &WantedPlugins::default())
         .await
         .unwrap();
 }
 
 #[tokio::test]
-async fn a_master_that_kong_reload_cannot_find_is_not_down() {
+async fn a_missing_pid_file_reports_reload_failed_not_kong_down() {
     let node = Node::started("");
     let file = node.prefix().join("pids/nginx.pid");
     let pid = node.pid().unwrap();
     fs::remove_file(&file).unwrap();
     let outcome = enact(
         &node.gateway(),
-        &node.plugin("hello", "1.0.0", ""),
+        &node.write_plugin("hello", "1.0.0", ""),
         &WantedPlugins::default(),
     )
     .await;
     fs::write(file, pid.to_string()).unwrap();
 
-    let failure = refused(outcome);
-    assert!(failure.code == Code::RELOAD_FAILED, "{failure}");
+    let failure = expect_refused(outcome);
+    assert_eq!(failure.code, Code::RELOAD_FAILED, "{failure}");
     assert!(
         failure.message.contains(&format!("must hold {pid}")),
         "{failure}"
@@ -198,9 +195,9 @@ async fn a_master_that_kong_reload_cannot_find_is_not_down() {
 }
 
 #[tokio::test]
-async fn a_time_out_is_no_broken_node() {
+async fn a_preflight_timeout_reports_kong_hangs() {
     let node = Node::started("");
-    let bin = wrapped(&node, "case $1 in config | start) exec sleep 600 ;; esac");
+    let bin = write_kong_wrapper(&node, "case $1 in config | start) exec sleep 600 ;; esac");
     let kong = node.gateway_on(
         bin,
         Limits {
@@ -208,9 +205,10 @@ async fn a_time_out_is_no_broken_node() {
             ..Limits::default()
         },
     );
-    for how in [Preflight::Parse, Preflight::Boot] {
+
+    for mode in [Preflight::Parse, Preflight::Boot] {
         let failure = kong
-            .preflight(&node.plugin("hello", "1.0.0", ""), how, NO_CONFIGS)
+            .preflight(&node.write_plugin("hello", "1.0.0", ""), mode, NO_CONFIGS)
             .await
             .unwrap_err();
         assert_eq!(failure.code, Code::KONG_HANGS, "{failure}");
@@ -218,12 +216,12 @@ async fn a_time_out_is_no_broken_node() {
 }
 
 #[tokio::test]
-async fn without_memory_the_list_is_only_parsed_and_the_node_says_so() {
+async fn without_enough_memory_the_preflight_only_parses_and_the_node_reports_it() {
     let node = Node::started("");
-    let started = node.path("started");
-    let bin = wrapped(
+    let start_marker = node.path("started");
+    let bin = write_kong_wrapper(
         &node,
-        &format!("[ \"$1\" = start ] && touch {}", started.display()),
+        &format!("[ \"$1\" = start ] && touch {}", start_marker.display()),
     );
     let kong = node.gateway_on(
         bin,
@@ -233,13 +231,9 @@ async fn without_memory_the_list_is_only_parsed_and_the_node_says_so() {
         },
     );
 
-    kong.preflight(
-        &node.plugin("hello", "1.0.0", ""),
-        Preflight::Boot,
-        NO_CONFIGS,
-    )
-    .await
-    .unwrap();
+    boot_preflight(&kong, &node.write_plugin("hello", "1.0.0", ""))
+        .await
+        .unwrap();
     let limits = kong.observe().await.limits;
     assert!(
         limits
@@ -248,19 +242,15 @@ async fn without_memory_the_list_is_only_parsed_and_the_node_says_so() {
         "{limits:?}"
     );
 
+    // Broken plugins are still rejected, without a start of Kong.
     for (code, expected) in [
         ("end", Code::PLUGIN_SYNTAX_ERROR),
         ("error('no')", Code::NO_PREFLIGHT),
     ] {
-        let failure = kong
-            .preflight(
-                &node.plugin("hello", "2.0.0", code),
-                Preflight::Boot,
-                NO_CONFIGS,
-            )
+        let failure = boot_preflight(&kong, &node.write_plugin("hello", "2.0.0", code))
             .await
             .unwrap_err();
         assert_eq!(failure.code, expected, "{failure}");
     }
-    assert!(!started.exists());
+    assert!(!start_marker.exists());
 }

@@ -4,57 +4,56 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
 
+use kctl_node_agent::gateway::WantedPlugins;
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig};
-use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::until;
 
-use super::NO_CONFIGS;
-use crate::fixtures::node::{Node, enact, refused, rolled_back, without};
+use super::{boot_preflight, parse_preflight};
+use crate::fixtures::node::{Node, enact, expect_refused, expect_rolled_back, without};
+use crate::fixtures::output::assert_contains;
 
-/// Starts a node with a template that adds a server on the returned port, and a dictionary from a file in the prefix.
-fn customized() -> (Node, PathBuf, u16) {
+/// Starts a node with a template that adds a server, and a dictionary from a file in the prefix.
+/// Returns the node, the template, and the port of the added server.
+fn start_with_template() -> (Node, PathBuf, u16) {
     let node = Node::new("");
     let port = ports::reserve(1).unwrap()[0];
     let conf = node.conf();
     let template = node.path("custom.template");
-    assert!(
-        node.kong(&["prepare", "-c", conf.to_str().unwrap()])
-            .status
-            .success()
-    );
-    let more = format!(
+    let output = node.kong(&["prepare", "-c", conf.to_str().unwrap()]);
+    assert!(output.status.success(), "{output:?}");
+
+    let additions = format!(
         "http {{\n include mine.conf;\n server {{ listen 127.0.0.1:{port}; return 204; }}\n"
     );
-    let usual = fs::read_to_string(node.prefix().join("nginx.conf")).unwrap();
-    fs::write(&template, usual.replace("http {\n", &more)).unwrap();
+    let default_conf = fs::read_to_string(node.prefix().join("nginx.conf")).unwrap();
+    fs::write(&template, default_conf.replace("http {\n", &additions)).unwrap();
     fs::write(
         node.prefix().join("mine.conf"),
         "lua_shared_dict mine 1m;\n",
     )
     .unwrap();
 
-    let started = node.kong(&[
+    let output = node.kong(&[
         "start",
         "-c",
         conf.to_str().unwrap(),
         "--nginx-conf",
         template.to_str().unwrap(),
     ]);
-    assert!(started.status.success(), "{started:?}");
+    assert!(output.status.success(), "{output:?}");
     until("both workers", || {
         node.get("/").ok()?.1["pids"]["workers"].get(1).map(drop)
     });
     (node, template, port)
 }
 
-fn assert_serves(node: &Node, port: u16) {
-    assert!(
-        fs::read_to_string(node.prefix().join("nginx.conf"))
-            .unwrap()
-            .contains(&format!(":{port};"))
+fn assert_added_server_listens(node: &Node, port: u16) {
+    assert_contains(
+        &fs::read_to_string(node.prefix().join("nginx.conf")).unwrap(),
+        &format!(":{port};"),
     );
     TcpStream::connect(("127.0.0.1", port)).unwrap();
 }
@@ -62,41 +61,43 @@ fn assert_serves(node: &Node, port: u16) {
 #[tokio::test]
 async fn a_template_survives_install_failed_upgrade_and_removal() {
     for apply in [Apply::Reload, Apply::Restart] {
-        let (node, template, port) = customized();
+        let (node, template, port) = start_with_template();
         let kong = Kong::new(KongConfig {
             nginx_conf: Some(template),
             apply,
             ..node.config()
         });
-        let first = node.plugin("hello", "1.0.0", "ngx.shared.mine:set('a', 1)");
-        kong.preflight(&first, Preflight::Boot, NO_CONFIGS)
-            .await
-            .unwrap();
+        let first = node.write_plugin("hello", "1.0.0", "ngx.shared.mine:set('a', 1)");
+        boot_preflight(&kong, &first).await.unwrap();
         enact(&kong, &first, &WantedPlugins::default())
             .await
             .unwrap();
-        assert_serves(&node, port);
+        assert_added_server_listens(&node, port);
 
-        let failure =
-            rolled_back(enact(&kong, &node.plugin("hello", "2.0.0", "error('no')"), &first).await);
+        let failure = expect_rolled_back(
+            enact(
+                &kong,
+                &node.write_plugin("hello", "2.0.0", "error('no')"),
+                &first,
+            )
+            .await,
+        );
         assert!(failure.message.starts_with("Kong said: "), "{failure}");
-        assert_serves(&node, port);
+        assert_added_server_listens(&node, port);
 
-        enact(&kong, &without("hello", None), &first).await.unwrap();
-        assert_serves(&node, port);
+        enact(&kong, &without("hello"), &first).await.unwrap();
+        assert_added_server_listens(&node, port);
     }
 }
 
 #[tokio::test]
 async fn an_unknown_or_edited_template_stops_the_change() {
-    let (node, template, port) = customized();
-    let wanted = node.plugin("hello", "1.0.0", "");
+    let (node, template, port) = start_with_template();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
     let before = node.footprint();
-    let failure = node
-        .gateway()
-        .preflight(&wanted, Preflight::Parse, NO_CONFIGS)
-        .await
-        .unwrap_err();
+
+    // An agent that does not know the template would drop the added server.
+    let failure = parse_preflight(&node.gateway(), &wanted).await.unwrap_err();
     assert_eq!(failure.code, Code::NGINX_CONF_DIFFERS);
     assert!(
         failure
@@ -107,13 +108,12 @@ async fn an_unknown_or_edited_template_stops_the_change() {
     assert!(failure.message.contains("kong.nginx_conf"), "{failure}");
     assert!(!failure.message.contains("Kong said"), "{failure}");
 
+    // An agent that knows it refuses to load an edit that the running Kong does not have.
     let kong = Kong::new(KongConfig {
         nginx_conf: Some(template.clone()),
         ..node.config()
     });
-    kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS)
-        .await
-        .unwrap();
+    parse_preflight(&kong, &wanted).await.unwrap();
     fs::write(
         &template,
         fs::read_to_string(&template)
@@ -121,7 +121,7 @@ async fn an_unknown_or_edited_template_stops_the_change() {
             .replace("return 204", "return 403"),
     )
     .unwrap();
-    let failure = refused(enact(&kong, &wanted, &WantedPlugins::default()).await);
+    let failure = expect_refused(enact(&kong, &wanted, &WantedPlugins::default()).await);
     assert!(failure.message.contains("add `return 403`"), "{failure}");
     assert_eq!(node.footprint(), before);
 }
@@ -130,22 +130,23 @@ async fn an_unknown_or_edited_template_stops_the_change() {
 async fn an_edit_in_the_prefix_stops_a_later_change() {
     let node = Node::started("");
     let kong = node.gateway();
-    let first = node.plugin("hello", "1.0.0", "");
+    let first = node.write_plugin("hello", "1.0.0", "");
     enact(&kong, &first, &WantedPlugins::default())
         .await
         .unwrap();
 
     let file = node.prefix().join("nginx-kong.conf");
     fs::write(&file, fs::read_to_string(&file).unwrap() + "\ngzip on;\n").unwrap();
-    let failure = refused(enact(&kong, &without("hello", None), &first).await);
+    let failure = expect_refused(enact(&kong, &without("hello"), &first).await);
     assert!(failure.message.contains("lose `gzip on`"), "{failure}");
 }
 
 #[test]
 fn the_doctor_repairs_only_with_the_template() {
-    let (node, template, port) = customized();
+    let (node, template, port) = start_with_template();
+    // The quotes are the fault that the doctor should repair.
     node.write_conf(&(node.read_conf() + "plugins = \"bundled\"\n"));
-    let fix = |more: &[&str]| -> KctlOutput {
+    let run_doctor_fix = |extra_args: &[&str]| -> KctlOutput {
         let mut doctor = std::process::Command::new(kctl_binary());
         doctor.env("KCTL_TEST_ETC", node.path("etc"));
         doctor
@@ -154,46 +155,38 @@ fn the_doctor_repairs_only_with_the_template() {
         doctor
             .arg("--kong")
             .arg(&node.bin)
-            .args(more)
+            .args(extra_args)
             .output()
             .unwrap()
             .into()
     };
 
-    let ran = fix(&[]);
-    assert!(ran.out.contains("NGINX_CONF_DIFFERS"), "{ran:?}");
-    assert!(node.read_conf().contains('"'), "{ran:?}");
-    let ran = fix(&["--nginx-conf", template.to_str().unwrap()]);
-    assert!(ran.out.contains("✔ fixed"), "{ran:?}");
-    assert!(!node.read_conf().contains('"'), "{ran:?}");
-    assert_serves(&node, port);
+    let output = run_doctor_fix(&[]);
+    assert!(output.out.contains("NGINX_CONF_DIFFERS"), "{output:?}");
+    assert!(node.read_conf().contains('"'), "{output:?}");
+    let output = run_doctor_fix(&["--nginx-conf", template.to_str().unwrap()]);
+    assert!(output.out.contains("✔ fixed"), "{output:?}");
+    assert!(!node.read_conf().contains('"'), "{output:?}");
+    assert_added_server_listens(&node, port);
 }
 
 #[tokio::test]
 async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
-    let plain = Node::started("");
+    let http_node = Node::started("");
     let http_only = "require 'ngx.resp'";
-    plain
-        .gateway()
-        .preflight(
-            &plain.plugin("hello", "1.0.0", http_only),
-            Preflight::Boot,
-            NO_CONFIGS,
-        )
-        .await
-        .unwrap();
+    boot_preflight(
+        &http_node.gateway(),
+        &http_node.write_plugin("hello", "1.0.0", http_only),
+    )
+    .await
+    .unwrap();
 
     let node = Node::started(&format!(
         "stream_listen = 127.0.0.1:{}\n",
         ports::reserve(1).unwrap()[0]
     ));
     let kong = node.gateway();
-    let failure = kong
-        .preflight(
-            &node.plugin("hello", "1.0.0", http_only),
-            Preflight::Parse,
-            NO_CONFIGS,
-        )
+    let failure = parse_preflight(&kong, &node.write_plugin("hello", "1.0.0", http_only))
         .await
         .unwrap_err();
     assert!(
@@ -201,12 +194,10 @@ async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
         "{failure}"
     );
 
-    let good = node.plugin("hello", "2.0.0", "");
-    kong.preflight(&good, Preflight::Boot, NO_CONFIGS)
-        .await
-        .unwrap();
+    let good = node.write_plugin("hello", "2.0.0", "");
+    boot_preflight(&kong, &good).await.unwrap();
     enact(&kong, &good, &WantedPlugins::default())
         .await
         .unwrap();
-    enact(&kong, &without("hello", None), &good).await.unwrap();
+    enact(&kong, &without("hello"), &good).await.unwrap();
 }

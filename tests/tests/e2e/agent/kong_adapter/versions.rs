@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::{Changes as _, Runtime as _, WantedPlugins};
+use kctl_node_agent::gateway::{Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
-use super::NO_CONFIGS;
-use crate::fixtures::node::{Node, SCHEMA, enact, rolled_back, without};
+use super::{boot_preflight, parse_preflight};
+use crate::fixtures::node::{Node, SCHEMA, enact, expect_rolled_back, without};
 
 /// A handler in the form that all versions before 3.0 accept.
-const CLASS: &str = r#"local BasePlugin = require "kong.plugins.base_plugin"
+const OLD_HANDLER: &str = r#"local BasePlugin = require "kong.plugins.base_plugin"
 local H = BasePlugin:extend()
 H.PRIORITY = 1000
 H.VERSION = "RELEASE"
@@ -20,70 +20,72 @@ function H:access(conf) H.super.access(self) end
 return H
 "#;
 
+/// A schema in the format before 1.0.
 const OLD_SCHEMA: &str = r#"return { fields = { value = { type = "string", default = "hi" } } }"#;
 
-pub fn plugin(node: &Node, release: &str, more: &str) -> WantedPlugins {
-    if node.since(3, 0) {
-        return node.plugin("hello", release, more);
+/// Writes the plugin `hello` in the form that the node's version of Kong accepts.
+pub fn write_compatible_plugin(node: &Node, release: &str, extra_code: &str) -> WantedPlugins {
+    if node.is_at_least(3, 0) {
+        return node.write_plugin("hello", release, extra_code);
     }
-    let handler = CLASS.replace("RELEASE", release).replace("MORE", more);
-    let schema = if node.since(1, 0) { SCHEMA } else { OLD_SCHEMA };
-    node.link_dir(&[(
+    let handler = OLD_HANDLER
+        .replace("RELEASE", release)
+        .replace("MORE", extra_code);
+    let schema = if node.is_at_least(1, 0) {
+        SCHEMA
+    } else {
+        OLD_SCHEMA
+    };
+    node.write_link_dir(&[(
         "hello",
         release,
         &[("handler.lua", &handler), ("schema.lua", schema)],
     )])
 }
 
-async fn comes_is_upgraded_and_goes(version: &str) {
+async fn assert_life_cycle(version: &str) {
     let Some(node) = Node::of_version(version) else {
         return;
     };
     let conf = node.read_conf();
     let kong = node.gateway();
-    let before = without("hello", None);
-    let first = plugin(&node, "1.0.0", "");
-    let second = plugin(&node, "1.1.0", "-- more");
-    assert_eq!(
-        kong.preflight(
-            &first,
-            kctl_node_agent::gateway::Preflight::Parse,
-            NO_CONFIGS
-        )
-        .await,
-        Ok(()),
-        "{version}"
-    );
+    let no_plugin = without("hello");
+    let first = write_compatible_plugin(&node, "1.0.0", "");
+    let second = write_compatible_plugin(&node, "1.1.0", "-- more");
+    assert_eq!(parse_preflight(&kong, &first).await, Ok(()), "{version}");
     assert_eq!(node.read_conf(), conf, "{version}");
 
-    enact(&kong, &first, &before).await.unwrap();
-    assert!(node.has("hello"), "{version}");
-    let seen = kong.observe().await;
-    assert_eq!(seen.trouble, None, "{version}");
-    assert_eq!(
-        (seen.facts.state, seen.facts.version.as_str()),
-        (KongState::Running, version)
-    );
-    assert_eq!(seen.prepared_link_dir, first.link_dir, "{version}");
-    assert!(seen.loaded.unwrap().contains_key("hello"), "{version}");
-    assert_eq!(
-        seen.limits
-            .iter()
-            .any(|l| l.code == Code::APPLIED_BY_RESTART),
-        !node.since(0, 11),
+    enact(&kong, &first, &no_plugin).await.unwrap();
+    assert!(node.has_loaded("hello"), "{version}");
+    let observation = kong.observe().await;
+    assert_eq!(observation.trouble, None, "{version}");
+    assert_eq!(observation.facts.state, KongState::Running);
+    assert_eq!(observation.facts.version.as_str(), version);
+    assert_eq!(observation.prepared_link_dir, first.link_dir, "{version}");
+    assert!(
+        observation.loaded.unwrap().contains_key("hello"),
         "{version}"
     );
+
+    // Before 0.11 the agent restarts Kong instead of reloading it.
+    let can_reload = node.is_at_least(0, 11);
+    let reports_restart = observation
+        .limits
+        .iter()
+        .any(|limit| limit.code == Code::APPLIED_BY_RESTART);
+    assert_eq!(reports_restart, !can_reload, "{version}");
 
     // Repeating the change does nothing.
     let pid = node.pid();
-    enact(&kong, &first, &before).await.unwrap();
+    enact(&kong, &first, &no_plugin).await.unwrap();
     assert_eq!(node.pid(), pid, "{version}");
     enact(&kong, &second, &first).await.unwrap();
     assert_eq!(kong.proven(&second).await, Ok(()), "{version}");
-    assert_eq!(node.pid() == pid, node.since(0, 11), "{version}");
+    let has_same_master = node.pid() == pid;
+    assert_eq!(has_same_master, can_reload, "{version}");
 
-    enact(&kong, &before, &second).await.unwrap();
-    assert!(!node.has("hello"), "{version}");
+    enact(&kong, &no_plugin, &second).await.unwrap();
+    assert!(!node.has_loaded("hello"), "{version}");
     assert_eq!(node.read_conf(), conf, "{version}");
 }
 
@@ -93,52 +95,28 @@ async fn an_invalid_priority_is_found_before_the_reload() {
     let Some(node) = Node::of_version("2.8.5") else {
         return;
     };
-    let wanted = plugin(&node, "1.0.0", r#"H.PRIORITY = "high""#);
-    let failure = node
-        .gateway()
-        .preflight(
-            &wanted,
-            kctl_node_agent::gateway::Preflight::Boot,
-            NO_CONFIGS,
-        )
-        .await
-        .unwrap_err();
+    let wanted = write_compatible_plugin(&node, "1.0.0", r#"H.PRIORITY = "high""#);
+    let failure = boot_preflight(&node.gateway(), &wanted).await.unwrap_err();
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("attempt to compare"), "{failure}");
 }
 
 /// A configuration that does not load is found by the preflight, or rolled back in versions without one.
-async fn breaks(version: &str) {
+async fn assert_broken_plugin_fails(version: &str) {
     let Some(node) = Node::of_version(version) else {
         return;
     };
     let conf = node.read_conf();
     let kong = node.gateway();
-    let before = without("hello", None);
-    let broken = plugin(&node, "1.0.0", "error('boom')");
-    if node.since(0, 11) {
+    let no_plugin = without("hello");
+    let broken = write_compatible_plugin(&node, "1.0.0", "error('boom')");
+    if node.is_at_least(0, 11) {
         let pid = node.pid();
-        let failure = kong
-            .preflight(
-                &broken,
-                kctl_node_agent::gateway::Preflight::Parse,
-                NO_CONFIGS,
-            )
-            .await
-            .unwrap_err();
+        let failure = parse_preflight(&kong, &broken).await.unwrap_err();
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.pid(), pid, "{version}");
     } else {
-        assert_eq!(
-            kong.preflight(
-                &broken,
-                kctl_node_agent::gateway::Preflight::Parse,
-                NO_CONFIGS
-            )
-            .await,
-            Ok(()),
-            "{version}"
-        );
+        assert_eq!(parse_preflight(&kong, &broken).await, Ok(()), "{version}");
         assert!(
             kong.observe()
                 .await
@@ -147,37 +125,46 @@ async fn breaks(version: &str) {
                 .any(|l| l.code == Code::NO_PREFLIGHT),
             "{version}"
         );
-        let failure = rolled_back(enact(&kong, &broken, &before).await);
+
+        let failure = expect_rolled_back(enact(&kong, &broken, &no_plugin).await);
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.get("/").unwrap().0, 200, "{version}");
     }
-    assert!(!node.has("hello"), "{version}");
+    assert!(!node.has_loaded("hello"), "{version}");
     assert_eq!(node.read_conf(), conf, "{version}");
 }
 
-macro_rules! versions {
-    ($($name:ident $broken:ident $version:literal;)*) => { $(
-        #[tokio::test]
-        async fn $name() { comes_is_upgraded_and_goes($version).await; }
-        #[tokio::test]
-        async fn $broken() { breaks($version).await; }
+/// Defines a module with both tests for each version.
+macro_rules! test_versions {
+    ($($module:ident: $version:literal,)*) => { $(
+        mod $module {
+            #[tokio::test]
+            async fn a_plugin_is_installed_upgraded_and_removed() {
+                super::assert_life_cycle($version).await;
+            }
+
+            #[tokio::test]
+            async fn a_broken_plugin_leaves_kong_unchanged() {
+                super::assert_broken_plugin_fails($version).await;
+            }
+        }
     )* };
 }
 
-versions! {
-    on_3_9 broken_on_3_9 "3.9.1";
-    on_3_0 broken_on_3_0 "3.0.2";
-    on_2_8 broken_on_2_8 "2.8.5";
-    on_2_2 broken_on_2_2 "2.2.2";
-    on_1_5 broken_on_1_5 "1.5.1";
-    on_1_0 broken_on_1_0 "1.0.3";
-    on_0_14 broken_on_0_14 "0.14.1";
-    on_0_13 broken_on_0_13 "0.13.1";
-    on_0_11 broken_on_0_11 "0.11.2";
-    on_0_10 broken_on_0_10 "0.10.4";
-    on_0_9 broken_on_0_9 "0.9.9";
-    on_0_8 broken_on_0_8 "0.8.3";
-    on_0_5 broken_on_0_5 "0.5.4";
+test_versions! {
+    kong_3_9: "3.9.1",
+    kong_3_0: "3.0.2",
+    kong_2_8: "2.8.5",
+    kong_2_2: "2.2.2",
+    kong_1_5: "1.5.1",
+    kong_1_0: "1.0.3",
+    kong_0_14: "0.14.1",
+    kong_0_13: "0.13.1",
+    kong_0_11: "0.11.2",
+    kong_0_10: "0.10.4",
+    kong_0_9: "0.9.9",
+    kong_0_8: "0.8.3",
+    kong_0_5: "0.5.4",
 }
 
 #[tokio::test]
@@ -190,12 +177,7 @@ async fn an_unsupported_kong_is_not_changed() {
         let other = node.path(name);
         fs::copy(&node.bin, &other).unwrap();
         let kong = node.gateway_on(other, kctl_node_agent::gateway::kong::Limits::default());
-        let failure = kong
-            .preflight(
-                &plugin(&node, "1.0.0", ""),
-                kctl_node_agent::gateway::Preflight::Parse,
-                NO_CONFIGS,
-            )
+        let failure = parse_preflight(&kong, &write_compatible_plugin(&node, "1.0.0", ""))
             .await
             .unwrap_err();
         assert!(

@@ -5,18 +5,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_package::{LoadOptions, NoEvaluator, hash_tree, load};
+use kctl_package::hash_tree;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 
-use crate::fixtures::agent::{GIVEN_UP, Job, VARIABLE};
+use crate::fixtures::agent::{AgentDir, DIR_VARIABLE, GAVE_UP};
 use crate::fixtures::node::Node;
 
 const PLUGIN: &str = "hello";
 
+/// The steps of a plugin's life cycle, in order.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Change {
     Install,
@@ -31,64 +32,49 @@ impl Change {
 
 /// The state of a node after a change. It must be the same with and without a fault.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Look {
+pub struct NodeState {
     /// With a placeholder for the link directory.
     conf: String,
     loaded: Option<String>,
-    stored: BTreeSet<PathBuf>,
+    stored_releases: BTreeSet<PathBuf>,
     link_dirs: usize,
+    /// Temporary files that the agent should have deleted.
     leftovers: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
 pub struct Machine {
     node: Node,
-    job: Job,
+    dir: AgentDir,
     releases: [ReleaseRef; 2],
-    link_dir: u64,
+    /// The generation of the last spec.
+    generation: u64,
     /// kong.conf without the plugin.
-    plain: String,
+    original_conf: String,
 }
 
 impl Machine {
     pub fn new() -> Self {
         let node = Node::started("plugins = bundled # ours come after\n");
-        let job = Job {
-            root: node.temp.path().to_owned(),
-        };
-        fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
-        fs::create_dir(job.path("artifacts")).unwrap();
-        let releases = ["1.0.0", "2.0.0"].map(|version| {
-            let package = load(
-                &plugins::good(&job.path("sources"), PLUGIN, version),
-                &LoadOptions::default(),
-                &NoEvaluator,
-            )
-            .unwrap();
-            let digest = package.digest();
-            fs::write(
-                job.path("artifacts").join(digest.hex()),
-                package.to_artifact(),
-            )
-            .unwrap();
-            ReleaseRef::new(version, digest)
-        });
-        let plain = node.read_conf();
+        let dir = AgentDir::create(&node);
+        let releases = ["1.0.0", "2.0.0"]
+            .map(|version| dir.publish(&plugins::good(&dir.path("sources"), PLUGIN, version)));
+        let original_conf = node.read_conf();
         Self {
             node,
-            job,
+            dir,
             releases,
-            link_dir: 0,
-            plain,
+            generation: 0,
+            original_conf,
         }
     }
 
     /// Makes the change without a fault. Returns the points that the agent passed, in order, each once.
-    pub fn undisturbed(&mut self, change: Change) -> Vec<String> {
-        let trace = self.job.path("trace");
-        let _none = fs::remove_file(&trace);
-        self.order(change);
-        let code = self.agent(&[("KCTL_TEST_FAULT_TRACE", trace.to_str().unwrap())]);
+    pub fn apply(&mut self, change: Change) -> Vec<String> {
+        let trace = self.dir.path("trace");
+        let _ = fs::remove_file(&trace);
+        self.request(change);
+        let code = self.run_agent(&[("KCTL_TEST_FAULT_TRACE", trace.to_str().unwrap())]);
         assert_eq!(code, Some(0), "{change:?}, undisturbed");
         let mut points: Vec<String> = Vec::new();
         for line in fs::read_to_string(&trace).unwrap().lines() {
@@ -99,30 +85,38 @@ impl Machine {
         points
     }
 
-    pub fn disturbed(&mut self, change: Change, point: &str, fault: &str, end: &Look) {
+    /// Makes the change with `fault` injected at `point`, lets a new agent recover, and checks that
+    /// the node ends in `expected_state`.
+    pub fn apply_with_fault(
+        &mut self,
+        change: Change,
+        point: &str,
+        fault: &str,
+        expected_state: &NodeState,
+    ) {
         let replay = format!("{change:?}:{point}").to_lowercase();
         eprintln!("{fault} at KCTL_TEST_POINT={replay}");
-        self.order(change);
-        let code = self.agent(&[("KCTL_TEST_FAULT", &format!("{point}:{fault}"))]);
-        self.check();
+        self.request(change);
+        let code = self.run_agent(&[("KCTL_TEST_FAULT", &format!("{point}:{fault}"))]);
+        self.assert_invariants();
         if fault == "power" && code.is_none() {
-            self.kong_comes_back();
-            self.check();
+            self.power_cycle_kong();
+            self.assert_invariants();
         }
-        if code == Some(GIVEN_UP) {
+        if code == Some(GAVE_UP) {
             // Request the change again, as an operator would.
-            self.order(change);
+            self.request(change);
         }
         if code != Some(0) {
-            assert_eq!(self.agent(&[]), Some(0), "after {fault} at {replay}");
+            assert_eq!(self.run_agent(&[]), Some(0), "after {fault} at {replay}");
         }
-        self.check();
-        assert_eq!(self.look(), *end, "after {fault} at {replay}");
+        self.assert_invariants();
+        assert_eq!(self.state(), *expected_state, "after {fault} at {replay}");
     }
 
     /// Writes the spec for the next agent.
-    fn order(&mut self, change: Change) {
-        self.link_dir += 1;
+    fn request(&mut self, change: Change) {
+        self.generation += 1;
         let [first, second] = self.releases.clone();
         let (enabled, staged) = match change {
             Change::Install => (Some(first.clone()), vec![first]),
@@ -132,7 +126,7 @@ impl Machine {
         };
         let plugin = PluginSpec {
             grant: Grant {
-                index: self.link_dir,
+                index: self.generation,
                 offset: 0,
             },
             operation: OperationId::new(format!("{change:?}")),
@@ -142,46 +136,43 @@ impl Machine {
         };
         let spec = NodeSpec {
             plugins: [(PluginName::parse(PLUGIN).unwrap(), plugin)].into(),
-            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.link_dir)
+            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.generation)
         };
-        fs::write(
-            self.job.path("spec.json"),
-            serde_json::to_vec(&spec).unwrap(),
-        )
-        .unwrap();
+        self.dir.write_spec(&spec);
     }
 
     /// Runs an agent. Returns its exit code, or `None` if it was killed.
-    fn agent(&self, environment: &[(&str, &str)]) -> Option<i32> {
+    fn run_agent(&self, environment: &[(&str, &str)]) -> Option<i32> {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", "faults::crash_points::child", "--nocapture"])
-            .env(VARIABLE, &self.job.root);
-        let ended = command.envs(environment.iter().copied()).output().unwrap();
-        let words = String::from_utf8_lossy(&ended.stderr);
-        if ended.status.code().is_some_and(|c| c != 0) {
-            eprintln!("{words}");
+            .env(DIR_VARIABLE, &self.dir.root);
+        let output = command.envs(environment.iter().copied()).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        if output.status.code().is_some_and(|c| c != 0) {
+            eprintln!("{stderr}");
         }
-        ended.status.code()
+        output.status.code()
     }
 
     /// Restarts Kong as after a power failure: kills it, and starts it with the files on disk, like its supervisor.
-    fn kong_comes_back(&self) {
+    fn power_cycle_kong(&self) {
         let master = self.node.pid().unwrap();
         // Stop the master first, so that it starts no more workers.
         self.node.signal("STOP");
-        let below: Vec<i32> = procfs::process::all_processes()
+        let workers: Vec<i32> = procfs::process::all_processes()
             .unwrap()
             .flatten()
             .filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master))
             .map(|p| p.pid())
             .collect();
-        for pid in [master].into_iter().chain(below) {
-            let _ended = Command::new("kill")
+        for pid in [master].into_iter().chain(workers) {
+            let _ = Command::new("kill")
                 .arg("-KILL")
                 .arg(pid.to_string())
                 .status();
         }
+
         // Kong counts as running while a process has its id.
         kctl_tests::until("the master to be gone", || {
             (!Path::new("/proc").join(master.to_string()).exists()).then_some(())
@@ -196,124 +187,128 @@ impl Machine {
         self.node.start();
     }
 
-    pub fn look(&self) -> Look {
-        let lua = self.job.lua_dir();
+    pub fn state(&self) -> NodeState {
+        let lua = self.dir.lua_dir();
         let conf = self.node.read_conf();
         let conf = match self.link_dir_in(&conf) {
-            Some(link_dir) => conf.replace(&*link_dir.to_string_lossy(), "GENERATION"),
+            Some(link_dir) => conf.replace(&*link_dir.to_string_lossy(), "LINK_DIR"),
             None => conf,
         };
-        let listed = |dir: &Path| -> Vec<PathBuf> {
-            fs::read_dir(dir)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|e| e.path())
-                .collect()
-        };
-        let beside: Vec<PathBuf> = listed(self.node.temp.path())
+        let temporary_confs: Vec<PathBuf> = list_dir(self.node.temp.path())
             .into_iter()
             .filter(|p| p.to_string_lossy().contains("kctl-new"))
             .collect();
-        Look {
+        NodeState {
             conf,
             loaded: self.node.loaded(PLUGIN),
-            stored: listed(&lua.join("store"))
+            stored_releases: list_dir(&lua.join("store"))
                 .iter()
-                .flat_map(|p| listed(p))
+                .flat_map(|p| list_dir(p))
                 .collect(),
-            link_dirs: listed(&lua.join("gen")).len(),
+            link_dirs: list_dir(&lua.join("gen")).len(),
             leftovers: [
-                listed(&lua.join("staging")),
-                listed(&lua.join("trash")),
-                beside,
+                list_dir(&lua.join("staging")),
+                list_dir(&lua.join("trash")),
+                temporary_confs,
             ]
             .concat(),
         }
     }
 
+    /// The link directory that the Lua path in `conf` names.
     fn link_dir_in(&self, conf: &str) -> Option<PathBuf> {
-        let link_dirs = self.job.lua_dir().join("gen");
+        let link_dirs = self.dir.lua_dir().join("gen");
         let at = conf.find(&*link_dirs.to_string_lossy())?;
         let rest = &conf[at..];
         Some(rest[..rest.find("/?")?].into())
     }
 
-    /// Checks that kong.conf is complete, that it leads to a complete release, and that no listed or loaded plugin lost
-    /// its files.
-    fn check(&self) {
+    fn assert_invariants(&self) {
         let conf = self.node.read_conf();
-        let link_dir = self.link_dir_in(&conf);
-        let entry = link_dir.as_ref().map(|g| {
-            let g = g.display();
-            format!("lua_package_path = {g}/?.lua;{g}/?/init.lua;")
-        });
-        let others: Vec<&str> = conf
-            .lines()
-            .filter(|line| !line.starts_with("lua_package_path"))
-            .collect();
-        let plain: Vec<&str> = self.plain.lines().collect();
-        let with: String = self.plain.replace(
-            "plugins = bundled ",
-            &format!("plugins = bundled,{PLUGIN} "),
-        );
-        let listed = others == with.lines().collect::<Vec<_>>();
-        assert!(
-            listed || others == plain,
-            "kong.conf is neither the old nor the new one:\n{conf}"
-        );
-        if let Some(entry) = &entry {
-            assert!(
-                conf.lines().any(|line| line.starts_with(&**entry)),
-                "{entry} in\n{conf}"
-            );
-        }
+        self.assert_conf_is_complete(&conf);
+
         // The path may be out of date while `plugins` does not list the plugin, but not while it does.
-        let running = self.node.get("/").ok().and_then(|(_, root)| {
-            root["plugins"]["available_on_server"][PLUGIN]["version"]
-                .as_str()
-                .map(str::to_owned)
-        });
-        if listed {
-            let link_dir = link_dir.expect("a directive with a path");
-            let tree = link_dir.join("kong/plugins").join(PLUGIN);
+        if self.lists_plugin(&conf) {
+            let link_dir = self.link_dir_in(&conf).expect("a directive with a path");
             assert!(
-                self.is_whole(&tree),
-                "{} is not a complete release",
-                tree.display()
+                self.has_complete_release(&link_dir),
+                "{} has no complete release",
+                link_dir.display()
             );
         }
-        if let Some(version) = running {
+
+        let store = self.dir.lua_dir().join("store").join(PLUGIN);
+        if let Some(version) = self.running_version() {
             let release = self.releases.iter().find(|r| r.version == version).unwrap();
-            let store = self
-                .job
-                .lua_dir()
-                .join("store")
-                .join(PLUGIN)
-                .join(release.digest.hex());
             assert!(
-                self.is_whole(&store.join("kong/plugins").join(PLUGIN)),
+                self.has_complete_release(&store.join(release.digest.hex())),
                 "Kong runs {version} without its files"
             );
         }
-        for release in fs::read_dir(self.job.lua_dir().join("store").join(PLUGIN))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let tree = release.path().join("kong/plugins").join(PLUGIN);
-            let digest: Digest = release.file_name().to_str().unwrap().parse().unwrap();
-            let found = hash_tree(&tree, &PluginName::parse(PLUGIN).unwrap())
-                .map(|(d, _)| d)
-                .ok();
-            assert_eq!(found, Some(digest), "the store has an incomplete release");
+
+        for release_dir in list_dir(&store) {
+            let name = release_dir.file_name().unwrap().to_str().unwrap();
+            let digest: Digest = name.parse().unwrap();
+            assert_eq!(
+                hash_plugin(&release_dir),
+                Some(digest),
+                "the store has an incomplete release"
+            );
         }
     }
 
-    fn is_whole(&self, tree: &Path) -> bool {
-        let found = hash_tree(tree, &PluginName::parse(PLUGIN).unwrap())
-            .map(|(digest, _)| digest)
-            .ok();
-        self.releases.iter().any(|r| Some(r.digest) == found)
+    /// I11: kong.conf is always either the old or the new version.
+    fn assert_conf_is_complete(&self, conf: &str) {
+        assert!(
+            self.lists_plugin(conf) || equals_without_lua_path(conf, &self.original_conf),
+            "kong.conf is neither the old nor the new one:\n{conf}"
+        );
+        if let Some(link_dir) = self.link_dir_in(conf) {
+            let link_dir = link_dir.display();
+            let entry = format!("lua_package_path = {link_dir}/?.lua;{link_dir}/?/init.lua;");
+            assert!(
+                conf.lines().any(|line| line.starts_with(&entry)),
+                "{entry} in\n{conf}"
+            );
+        }
     }
+
+    /// Whether `conf` is the original kong.conf with the plugin added.
+    fn lists_plugin(&self, conf: &str) -> bool {
+        let directive = format!("plugins = bundled,{PLUGIN} ");
+        let expected = self.original_conf.replace("plugins = bundled ", &directive);
+        equals_without_lua_path(conf, &expected)
+    }
+
+    /// `None` if Kong does not run the plugin, or does not answer.
+    fn running_version(&self) -> Option<String> {
+        let (_, root) = self.node.get("/").ok()?;
+        let version = &root["plugins"]["available_on_server"][PLUGIN]["version"];
+        version.as_str().map(str::to_owned)
+    }
+
+    fn has_complete_release(&self, lua_root: &Path) -> bool {
+        let digest = hash_plugin(lua_root);
+        self.releases.iter().any(|r| Some(r.digest) == digest)
+    }
+}
+
+fn equals_without_lua_path(conf: &str, expected: &str) -> bool {
+    conf.lines()
+        .filter(|line| !line.starts_with("lua_package_path"))
+        .eq(expected.lines())
+}
+
+fn hash_plugin(lua_root: &Path) -> Option<Digest> {
+    let plugin_dir = lua_root.join("kong/plugins").join(PLUGIN);
+    let (digest, _) = hash_tree(&plugin_dir, &PluginName::parse(PLUGIN).unwrap()).ok()?;
+    Some(digest)
+}
+
+/// The entries of a directory; none if it is missing.
+fn list_dir(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(dir) else {
+        return Vec::new();
+    };
+    entries.flatten().map(|entry| entry.path()).collect()
 }

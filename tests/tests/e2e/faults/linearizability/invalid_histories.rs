@@ -1,29 +1,37 @@
-//! Histories that no correct control plane can produce, each with a correction of one line.
+//! Tests the linearizability checker itself, on histories that no correct control plane produces.
+//!
+//! Each line of a history is an event of a client, whose number comes first:
+//!
+//! | Line | Meaning |
+//! |---|---|
+//! | `0? register n1 5` | Client 0 begins a call: node n1 registers with the boot counter 5 |
+//! | `0! "accepted"` | Its call ends with this result |
+//! | `0.` | Its call ends, and the effect is unknown |
+//! | `0-` | Its call ends without effect |
 
 use kctl_tests::history::{Verdict, check, parse};
 
-/// The error, the history, and the index and correct text of the wrong line.
-struct Broken {
-    what: &'static str,
+struct BrokenHistory {
+    description: &'static str,
     lines: &'static [&'static str],
-    mended: (usize, &'static str),
+    /// The index of the wrong line, and the text that makes the history linearizable.
+    correction: (usize, &'static str),
 }
 
-/// Expands the short form: `P? f args` begins a call of process P, `P! told` ends it, `P.` means that its effect is
-/// unknown, and `P-` that it had none.
-fn history(lines: &[&str]) -> String {
-    lines.iter().map(|line| event(line) + "\n").collect()
+/// Expands the short notation to the JSON lines that the checker reads.
+fn expand_history(lines: &[&str]) -> String {
+    lines.iter().map(|line| expand_event(line) + "\n").collect()
 }
 
-fn event(line: &str) -> String {
+fn expand_event(line: &str) -> String {
     let (process, rest) = line.split_at(1);
     let words: Vec<_> = rest[1..].split_whitespace().collect();
     match (&rest[..1], &words[..]) {
-        ("!", [told]) => format!(r#"{{"process":{process},"type":"ok","told":{told}}}"#),
+        ("!", [result]) => format!(r#"{{"process":{process},"type":"ok","told":{result}}}"#),
         (".", []) => format!(r#"{{"process":{process},"type":"info"}}"#),
         ("-", []) => format!(r#"{{"process":{process},"type":"fail"}}"#),
-        ("?", [f, args @ ..]) => {
-            let value = match (*f, args) {
+        ("?", [function, args @ ..]) => {
+            let value = match (*function, args) {
                 ("register", [node, boot]) => format!(r#"{{"node":"{node}","boot":{boot}}}"#),
                 ("read", [node]) => format!(r#"{{"node":"{node}"}}"#),
                 ("release" | "holder", [plugin]) => format!(r#"{{"plugin":"{plugin}"}}"#),
@@ -32,25 +40,25 @@ fn event(line: &str) -> String {
                 }
                 _ => panic!("{line}"),
             };
-            format!(r#"{{"process":{process},"type":"invoke","f":"{f}","value":{value}}}"#)
+            format!(r#"{{"process":{process},"type":"invoke","f":"{function}","value":{value}}}"#)
         }
         _ => panic!("{line}"),
     }
 }
 
-const BROKEN: [Broken; 12] = [
-    Broken {
-        what: "an acknowledged write is lost",
+const BROKEN: [BrokenHistory; 12] = [
+    BrokenHistory {
+        description: "an acknowledged write is lost",
         lines: &[
             "0? register n1 5",
             r#"0! "accepted""#,
             "1? read n1",
             "1! null",
         ],
-        mended: (3, "1! 5"),
+        correction: (3, "1! 5"),
     },
-    Broken {
-        what: "a later read returns an older value",
+    BrokenHistory {
+        description: "a later read returns an older value",
         lines: &[
             "0? register n1 5",
             "1? read n1",
@@ -59,45 +67,45 @@ const BROKEN: [Broken; 12] = [
             "1! null",
             r#"0! "accepted""#,
         ],
-        mended: (4, "1! 5"),
+        correction: (4, "1! 5"),
     },
-    Broken {
-        what: "a read returns a value before it is written",
+    BrokenHistory {
+        description: "a read returns a value before it is written",
         lines: &["1? read n1", "1! 5", "0? register n1 5", r#"0! "accepted""#],
-        mended: (1, "1! null"),
+        correction: (1, "1! null"),
     },
-    Broken {
-        what: "a read returns a value that was never written",
+    BrokenHistory {
+        description: "a read returns a value that was never written",
         lines: &["0? register n1 5", r#"0! "accepted""#, "1? read n1", "1! 6"],
-        mended: (3, "1! 5"),
+        correction: (3, "1! 5"),
     },
-    Broken {
-        what: "a call without effect is visible",
+    BrokenHistory {
+        description: "a call without effect is visible",
         lines: &["0? register n1 5", "0-", "1? read n1", "1! 5"],
-        mended: (1, "0."),
+        correction: (1, "0."),
     },
-    Broken {
-        what: "an older boot is accepted after a newer one",
+    BrokenHistory {
+        description: "an older boot is accepted after a newer one",
         lines: &[
             "0? register n1 5",
             r#"0! "accepted""#,
             "1? register n1 4",
             r#"1! "accepted""#,
         ],
-        mended: (3, r#"1! "SUPERSEDED""#),
+        correction: (3, r#"1! "SUPERSEDED""#),
     },
-    Broken {
-        what: "an older boot is rejected before a newer one is registered",
+    BrokenHistory {
+        description: "an older boot is rejected before a newer one is registered",
         lines: &[
             "1? register n1 4",
             r#"1! "SUPERSEDED""#,
             "0? register n1 5",
             r#"0! "accepted""#,
         ],
-        mended: (1, r#"1! "accepted""#),
+        correction: (1, r#"1! "accepted""#),
     },
-    Broken {
-        what: "two operations lock one plugin",
+    BrokenHistory {
+        description: "two operations lock one plugin",
         lines: &[
             "0? release p",
             r#"0! "accepted""#,
@@ -106,10 +114,10 @@ const BROKEN: [Broken; 12] = [
             r#"0! "accepted""#,
             r#"1! "accepted""#,
         ],
-        mended: (5, r#"1! "PLUGIN_BUSY""#),
+        correction: (5, r#"1! "PLUGIN_BUSY""#),
     },
-    Broken {
-        what: "a rejected operation locks the plugin",
+    BrokenHistory {
+        description: "a rejected operation locks the plugin",
         lines: &[
             "0? release p",
             r#"0! "accepted""#,
@@ -120,10 +128,10 @@ const BROKEN: [Broken; 12] = [
             "1? holder p",
             r#"1! "b""#,
         ],
-        mended: (7, r#"1! "a""#),
+        correction: (7, r#"1! "a""#),
     },
-    Broken {
-        what: "a repeated request is rejected",
+    BrokenHistory {
+        description: "a repeated request is rejected",
         lines: &[
             "0? release p",
             r#"0! "accepted""#,
@@ -132,10 +140,10 @@ const BROKEN: [Broken; 12] = [
             "1? start a p ra",
             r#"1! "PLUGIN_BUSY""#,
         ],
-        mended: (5, r#"1! "accepted""#),
+        correction: (5, r#"1! "accepted""#),
     },
-    Broken {
-        what: "an unknown call takes effect, is undone, and takes effect again",
+    BrokenHistory {
+        description: "an unknown call takes effect, is undone, and takes effect again",
         lines: &[
             "0? register n1 5",
             "0.",
@@ -146,10 +154,10 @@ const BROKEN: [Broken; 12] = [
             "1? read n1",
             "1! 5",
         ],
-        mended: (5, "1! 5"),
+        correction: (5, "1! 5"),
     },
-    Broken {
-        what: "two readers see two writes in different orders",
+    BrokenHistory {
+        description: "two readers see two writes in different orders",
         lines: &[
             "0? register n1 1",
             "1? register n2 1",
@@ -164,27 +172,29 @@ const BROKEN: [Broken; 12] = [
             r#"0! "accepted""#,
             r#"1! "accepted""#,
         ],
-        mended: (9, "3! 1"),
+        correction: (9, "3! 1"),
     },
 ];
 
 #[test]
 fn broken_histories_are_detected_and_corrected_ones_pass() {
     for broken in &BROKEN {
-        let judge = |lines: &[&str]| check(&parse(&history(lines)).unwrap()).unwrap();
+        let judge = |lines: &[&str]| check(&parse(&expand_history(lines)).unwrap()).unwrap();
         let verdict = judge(broken.lines);
         assert!(
             matches!(verdict, Verdict::NotLinearizable { .. }),
             "{}: {verdict:?}",
-            broken.what
+            broken.description
         );
-        let mut mended = broken.lines.to_vec();
-        mended[broken.mended.0] = broken.mended.1;
-        let verdict = judge(&mended);
+
+        let (index, correct_line) = broken.correction;
+        let mut corrected_lines = broken.lines.to_vec();
+        corrected_lines[index] = correct_line;
+        let verdict = judge(&corrected_lines);
         assert!(
             matches!(verdict, Verdict::Linearizable(_)),
             "corrected, {}: {verdict:?}",
-            broken.what
+            broken.description
         );
     }
 }
@@ -192,20 +202,21 @@ fn broken_histories_are_detected_and_corrected_ones_pass() {
 #[test]
 fn concurrent_and_unknown_calls_may_take_effect_or_not() {
     for read in ["null", "5", "7"] {
-        let told = format!("2! {read}");
+        let result = format!("2! {read}");
         let lines = [
             "0? register n1 5",
             "0.",
             "1? register n1 7",
             "2? read n1",
-            &told,
+            &result,
         ];
-        let verdict = check(&parse(&history(&lines)).unwrap()).unwrap();
+        let verdict = check(&parse(&expand_history(&lines)).unwrap()).unwrap();
         assert!(
             matches!(verdict, Verdict::Linearizable(_)),
             "{read}: {verdict:?}"
         );
     }
+
     // One order fits all reads, but the search has to backtrack to find it.
     let lines = [
         "0? register n1 5",
@@ -218,14 +229,14 @@ fn concurrent_and_unknown_calls_may_take_effect_or_not() {
         "0! \"accepted\"",
     ];
     assert!(matches!(
-        check(&parse(&history(&lines)).unwrap()),
+        check(&parse(&expand_history(&lines)).unwrap()),
         Ok(Verdict::Linearizable(_))
     ));
 }
 
 #[test]
-fn invalid_histories_are_rejected() {
-    for (lines, word) in [
+fn malformed_histories_are_rejected() {
+    for (lines, expected_text) in [
         (&["0! 1"][..], "has no call"),
         (&["0? read n1", "0? read n1"], "has a call already"),
         (
@@ -233,8 +244,8 @@ fn invalid_histories_are_rejected() {
             "has a call already",
         ),
     ] {
-        let told = check(&parse(&history(lines)).unwrap()).unwrap_err();
-        assert!(told.contains(word), "{told}");
+        let error = check(&parse(&expand_history(lines)).unwrap()).unwrap_err();
+        assert!(error.contains(expected_text), "{error}");
     }
     assert!(parse("{\"process\": 0}").unwrap_err().starts_with("line 1"));
     assert!(parse("\nnot json").unwrap_err().starts_with("line 2"));

@@ -1,4 +1,7 @@
-//! The laws that hold after every command. The first line of each message names the law.
+//! The invariants that hold after every command of a sequence.
+//!
+//! The first line of each panic message names the invariant. Shrinking compares that line to
+//! recognize the same failure.
 
 use std::process::Command;
 use std::time::Duration;
@@ -14,12 +17,12 @@ use super::releases::HEADER;
 use super::script::Language;
 use super::websockets::send;
 
-/// Each request is sent so often, to meet more than one worker.
+/// How often each request is sent, so that it reaches more than one worker.
 const REPEATS: usize = 3;
-/// `status` forgets an error after a minute, whether its release still runs or not.
+/// Below a minute, because then `status` forgets an error even if its release still runs.
 const QUIET_WITHIN: Duration = Duration::from_secs(40);
-/// The words after `kctl` that begin a command, and no sentence.
-const NOUNS: [&str; 12] = [
+/// The words after `kctl` that mark a suggested command, as opposed to a sentence about kctl.
+const SUBCOMMANDS: [&str; 12] = [
     "apply",
     "auth",
     "cluster",
@@ -37,10 +40,11 @@ const NOUNS: [&str; 12] = [
 #[derive(Debug, PartialEq)]
 struct Answer {
     status: u16,
+    /// The value of [`HEADER`], which the plugin in Lua sets.
     header: Option<String>,
 }
 
-fn ask(node: &Value, route: Route, key: &str) -> Answer {
+fn send_request(node: &Value, route: Route, key: &str) -> Answer {
     let (_, head) = send(
         node,
         route.as_str(),
@@ -59,7 +63,7 @@ fn ask(node: &Value, route: Route, key: &str) -> Answer {
     }
 }
 
-fn predict(model: &Model, language: Language, route: Route, key: &str) -> Answer {
+fn predict_answer(model: &Model, language: Language, route: Route, key: &str) -> Answer {
     let Some((release, config)) = model.release().zip(model.config(route)) else {
         return Answer {
             status: 200,
@@ -83,8 +87,8 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
         for &route in Route::ALL {
             let right_key = model.config(route).map_or("none", |config| &config.key);
             for key in [right_key, "wrong"].repeat(REPEATS) {
-                let expected = predict(model, gateway.setup.language, route, key);
-                let answer = ask(node, route, key);
+                let expected = predict_answer(model, gateway.setup.language, route, key);
+                let answer = send_request(node, route, key);
                 if answer != expected {
                     return Some(format!(
                         "{} /{route} with {key}: {answer:?}, not {expected:?}",
@@ -97,11 +101,13 @@ pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
     None
 }
 
-/// It does not wait: a command ends only when clients get its result.
+/// Checks that clients get what the model predicts. This does not wait, because a command may
+/// end only when its result is served.
 pub fn assert_served(gateway: &Gateway, model: &Model) {
     if let Some(wrong) = find_wrong_answer(gateway, model) {
         panic!("clients do not get what the model says\n{wrong}");
     }
+
     // The plugin in Go does not tell its version to clients.
     let loaded = gateway.cluster().loaded(&gateway.nodes[0], NAME);
     assert_eq!(
@@ -112,7 +118,7 @@ pub fn assert_served(gateway: &Gateway, model: &Model) {
 }
 
 /// The codes of the problems that `status` names.
-pub fn problems(status: &Value) -> Vec<&str> {
+pub fn problem_codes(status: &Value) -> Vec<&str> {
     status["attention"]
         .as_array()
         .into_iter()
@@ -121,7 +127,8 @@ pub fn problems(status: &Value) -> Vec<&str> {
         .collect()
 }
 
-pub fn assert_at_rest(gateway: &Gateway, model: &Model, has_websockets: bool) {
+/// Checks that no unexpected operation runs, and that `status` soon reports no problem.
+pub fn assert_idle(gateway: &Gateway, model: &Model, has_websockets: bool) {
     // A disabled plugin is a paused removal.
     let expected: &[&str] = if model.is_disabled {
         &["OPERATION_WAITING"]
@@ -138,11 +145,12 @@ pub fn assert_at_rest(gateway: &Gateway, model: &Model, has_websockets: bool) {
         );
         assert_fixes_parse(&status);
 
-        let mut named = problems(&status);
+        let mut codes = problem_codes(&status);
         if has_websockets {
-            named.retain(|code| *code != "OLD_WORKERS");
+            // Open websockets rightly keep old workers alive.
+            codes.retain(|code| *code != "OLD_WORKERS");
         }
-        (named == expected).then_some(())
+        (codes == expected).then_some(())
     });
 }
 
@@ -152,6 +160,7 @@ pub fn assert_fixes_parse(status: &Value) {
     }
 }
 
+/// Checks that kctl's own parser accepts every command that `text` suggests.
 pub fn assert_commands_parse(text: &str) {
     for command in suggested_commands(text) {
         // kctl rejects this format and this directory right after it has parsed its arguments, so nothing runs.
@@ -170,9 +179,9 @@ pub fn assert_commands_parse(text: &str) {
 
 /// The arguments of the kctl commands in a text.
 fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
-    const ENDS: [&str; 8] = ["\n", ";", ", ", ". ", "  ", "`", ")", " &&"];
+    const TERMINATORS: [&str; 8] = ["\n", ";", ", ", ". ", "  ", "`", ")", " &&"];
     let phrases = text.split("kctl ").skip(1).map(|rest| {
-        let end = ENDS
+        let end = TERMINATORS
             .iter()
             .filter_map(|end| rest.find(end))
             .min()
@@ -183,13 +192,13 @@ fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
         phrase
             .split(' ')
             .next()
-            .is_some_and(|word| NOUNS.contains(&word))
+            .is_some_and(|word| SUBCOMMANDS.contains(&word))
     })
 }
 
 #[test]
 #[should_panic(expected = "a suggested command does not parse\nkctl operation excuse ID")]
-fn a_suggested_command_without_a_required_option_breaks_the_law() {
+fn a_suggested_command_without_a_required_option_fails_the_check() {
     assert_commands_parse(
         "kctl waits: kctl status --local; or: kctl operation excuse ID -m REASON.",
     );

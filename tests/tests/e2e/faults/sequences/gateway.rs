@@ -13,14 +13,15 @@ use serde_json::{Value, json};
 use super::model::Route;
 use super::script::{Connections, Control, Language, Layout, Routes, Setup, Store};
 use super::websockets::{self, UPSTREAM};
-use crate::kong_setups::hybrid::{make_control, make_data, until_known};
+use crate::kong_setups::hybrid::{make_control_plane, make_data_plane, wait_for_data_planes};
 
-/// Kong closes a websocket that is silent for so long.
+/// Kong closes a websocket after this much silence, so it must outlast a test.
 const READ_TIMEOUT_MS: u64 = 3_600_000;
 const LOG_LINES: usize = 40;
 
 enum Kongs {
     Cluster(Cluster),
+    /// One Kong without an agent, for `--local`.
     Lone(LoneKong),
 }
 
@@ -35,24 +36,27 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn start(setup: Setup) -> Self {
-        let count = if setup.control == Control::Local {
+        let node_count = if setup.control == Control::Local {
             1
         } else {
             2
         };
-        let cluster = Cluster::start_with(1, count, &["--no-restart"]);
+        let cluster = Cluster::start_with(1, node_count, &["--no-restart"]);
         let nodes = cluster.nodes();
         for node in &nodes {
             configure(node, setup);
         }
+
         if setup.store != Store::DbLess {
             create(&nodes[0], "/services", service());
-            routes(setup).for_each(|route| create(&nodes[0], "/services/shop/routes", route));
+            for route in routes(setup) {
+                create(&nodes[0], "/services/shop/routes", route);
+            }
         }
         if setup.store == Store::Hybrid {
-            let pair = make_control(&cluster, &nodes[0]);
-            make_data(&nodes[1], &nodes[0], &pair, &[("admin_listen", "")]);
-            until_known(&nodes[0], 1);
+            let certificate = make_control_plane(&cluster, &nodes[0]);
+            make_data_plane(&nodes[1], &nodes[0], &certificate, &[("admin_listen", "")]);
+            wait_for_data_planes(&nodes[0], 1);
         }
 
         let kongs = match setup.control {
@@ -66,10 +70,13 @@ impl Gateway {
             nodes,
         };
         match setup.layout {
-            Layout::Packaged if can_switch_users() => gateway.package(Master::Root),
-            Layout::Rootless if can_switch_users() => gateway.package(Master::KongsUser),
+            Layout::Packaged if can_switch_users() => gateway.convert_to_packaged(Master::Root),
+            Layout::Rootless if can_switch_users() => {
+                gateway.convert_to_packaged(Master::KongsUser)
+            }
             _ => {}
         }
+
         gateway.wait_until_ready();
         if setup.store == Store::DbLess {
             until("kctl to own the files", || {
@@ -79,7 +86,8 @@ impl Gateway {
         gateway
     }
 
-    fn package(&mut self, master: Master) {
+    /// Gives the nodes the users and file owners that Kong's package sets up.
+    fn convert_to_packaged(&mut self, master: Master) {
         let convert = |node| PackagedNode::convert(self.cluster(), text(node, "id"), master);
         self.packaged = self.nodes.iter().map(convert).collect();
         self.nodes = self
@@ -121,13 +129,16 @@ impl Gateway {
 
     pub fn restart(&self) {
         self.packaged.iter().for_each(PackagedNode::upgrade_package);
-        self.nodes.iter().for_each(|node| reshape(node, &[]));
+        for node in &self.nodes {
+            reshape(node, &[]);
+        }
         self.wait_until_ready();
     }
 
     fn wait_until_ready(&self) {
         for node in self.proxies() {
             let url = format!("{}/{}", text(node, "proxy"), websockets::ROUTE);
+            // Many answers in a row, because each may come from another worker.
             until("all workers to have the routes", || {
                 (0..10)
                     .all(|_| matches!(get(&url), Ok((200, _))))
@@ -168,6 +179,7 @@ impl Gateway {
     }
 }
 
+/// Restarts the node's Kong with the settings that the setup needs.
 fn configure(node: &Value, setup: Setup) {
     // With one worker, a single websocket keeps a whole set of old workers. With several, Kong 3.4 itself can give a
     // plugin in Go the wrong configuration.
@@ -219,6 +231,7 @@ fn routes(setup: Setup) -> impl Iterator<Item = Value> {
     names.map(|name| json!({"name": name, "paths": [format!("/{name}")]}))
 }
 
+/// Creates an entity through the node's Admin API.
 pub fn create(node: &Value, path: &str, body: Value) {
     let url = format!("{}{path}", text(node, "admin"));
     let (status, answer) = request(reqwest::Method::POST, &url, Some(body)).unwrap();

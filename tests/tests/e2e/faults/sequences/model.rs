@@ -1,6 +1,8 @@
 //! What each command should lead to. The model shares no code with the product.
 //!
-//! The plugin answers 401 unless a request has the route's key. In Lua, it also tells its version and the value of `extra`.
+//! The test plugin has two configuration fields. It answers 401 unless a request has the route's
+//! `key`. The field `extra` exists only in some releases, so that upgrades and undos change the
+//! schema. In Lua, the plugin also reports its version and `extra` in a response header.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use kctl_shared::word_enum;
 use super::script::{Command, Language, Setup, Store};
 
 pub const DEFAULT_EXTRA: u32 = 5;
-/// kctl keeps so many revisions of a plugin.
+/// How many revisions of a plugin kctl keeps.
 const KEPT_REVISIONS: usize = 20;
 
 word_enum! {
@@ -45,7 +47,7 @@ impl Release {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Config {
     pub key: String,
-    /// It stays while a release without the field runs.
+    /// kctl remembers this value while a release without the field runs.
     pub extra: Option<u32>,
 }
 
@@ -53,7 +55,7 @@ pub type Configs = BTreeMap<Route, Config>;
 
 /// A file for `kctl apply`.
 #[derive(Clone, Debug)]
-pub struct File {
+pub struct ApplyFile {
     pub release: Release,
     pub configs: Configs,
 }
@@ -66,11 +68,13 @@ pub struct Model {
     /// The plugin's revisions; `None` is a removal.
     history: Vec<Option<Release>>,
     pub is_disabled: bool,
-    /// The configurations that kctl manages, and their revision before.
+    /// The configurations that kctl manages.
     configs: Configs,
+    /// Their previous revision, which `config undo` restores.
     former_configs: Option<Configs>,
+    /// The configuration of [`Route::ByHand`].
     by_hand: Option<Config>,
-    pub oldest_file: Option<File>,
+    pub oldest_file: Option<ApplyFile>,
 }
 
 impl Model {
@@ -119,6 +123,7 @@ impl Model {
         }
     }
 
+    /// A new release with the schema of the running one.
     pub fn new_release(&self, flaw: Option<Flaw>) -> Release {
         Release {
             number: self.step,
@@ -128,14 +133,15 @@ impl Model {
     }
 
     /// A new release that has `extra` if its language can.
-    pub fn new_wide_release(&self, flaw: Option<Flaw>) -> Release {
+    pub fn new_release_with_extra(&self, flaw: Option<Flaw>) -> Release {
         Release {
             has_extra: self.setup.language == Language::Lua,
             ..self.new_release(flaw)
         }
     }
 
-    pub fn new_schema(&self) -> Release {
+    /// A new release that adds `extra` to the schema, or drops it.
+    pub fn new_release_with_other_schema(&self) -> Release {
         Release {
             has_extra: !self.has_extra(),
             ..self.new_release(None)
@@ -151,22 +157,23 @@ impl Model {
     }
 
     /// The first file keeps the schema. Later ones use `extra`.
-    pub fn new_file(&self) -> File {
+    pub fn new_file(&self) -> ApplyFile {
         let release = if self.oldest_file.is_none() {
             self.new_release(None)
         } else {
-            self.new_wide_release(None)
+            self.new_release_with_extra(None)
         };
         let config = Config {
             key: self.new_key(),
             extra: release.has_extra.then(|| self.new_extra()),
         };
-        File {
+        ApplyFile {
             release,
             configs: [(Route::Busy, config)].into(),
         }
     }
 
+    /// The previous revision, unless that is a removal or a flawed release.
     fn undo_target(&self) -> Option<Release> {
         let former = *self.history.iter().nth_back(1)?;
         former.filter(|release| release.flaw.is_none())
@@ -211,16 +218,17 @@ impl Model {
         }
     }
 
-    pub fn follow(&mut self, command: Command) {
+    /// Updates the model to the state after `command`.
+    pub fn advance(&mut self, command: Command) {
         let key = self.new_key();
         let extra = self.new_extra();
         match command {
             Command::Install => self.install(self.new_release(None)),
             // On the way forward, kctl drops no value that a user has chosen.
             Command::ChangeSchema if self.chosen_extra().is_some() => {}
-            Command::ChangeSchema => self.install(self.new_schema()),
+            Command::ChangeSchema => self.install(self.new_release_with_other_schema()),
             Command::HarmAndUndo => {
-                let harmful = self.new_wide_release(Some(Flaw::Throws));
+                let harmful = self.new_release_with_extra(Some(Flaw::Throws));
                 self.history.extend([Some(harmful), self.release()]);
             }
             Command::SetKey => self.edit(Route::Busy, |config| config.key = key),
@@ -236,6 +244,7 @@ impl Model {
             Command::Remove => self.history.push(None),
             Command::Undo => self.history.push(self.undo_target()),
             Command::UndoToFirst => self.history.push(self.history[0]),
+            // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
             | Command::InstallBroken
             | Command::CanaryAndAbort
@@ -256,7 +265,7 @@ impl Model {
         self.history.push(Some(release));
     }
 
-    fn apply(&mut self, mut file: File) {
+    fn apply(&mut self, mut file: ApplyFile) {
         self.oldest_file.get_or_insert(file.clone());
         self.install(file.release);
         if !file.release.has_extra {

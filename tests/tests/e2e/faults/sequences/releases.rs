@@ -1,4 +1,4 @@
-//! Writes the model's releases and files to disk.
+//! Writes the model's releases as plugin sources, and its files for `kctl apply`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use kctl_tests::go::{self, Mode, NAME};
 use kctl_tests::plugins;
 use serde_json::json;
 
-use super::model::{DEFAULT_EXTRA, File, Flaw, Release};
+use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Release};
 use super::script::Language;
 
 /// The header with the plugin's version and the value of `extra`.
@@ -66,7 +66,7 @@ fn schema(release: Release) -> String {
     )
 }
 
-pub fn write_file(root: &Path, language: Language, file: &File) -> PathBuf {
+pub fn write_file(root: &Path, language: Language, file: &ApplyFile) -> PathBuf {
     let version = file.release.version();
     let source = write_release(root, language, file.release);
     let entries = file.configs.iter().map(|(route, config)| {

@@ -96,7 +96,8 @@ word_enum! {
 }
 
 impl Command {
-    /// Faults of the way back need a history with configurations and schemas, so some commands are more likely.
+    /// How likely the command is. Bugs in undos and rollbacks show only after a history of
+    /// configurations and schemas, so the commands that build one are preferred.
     fn weight(self) -> usize {
         match self {
             Self::Undo | Self::SetExtra => 4,
@@ -111,6 +112,7 @@ impl Command {
     }
 }
 
+/// The kind of gateway that a script runs on.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Setup {
     pub store: Store,
@@ -122,8 +124,9 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// The periods have no common factor. So neighbouring seeds differ in much, and 4,620 seeds have every combination.
-    fn of(seed: u64) -> Self {
+    /// Each choice cycles with the seed, and the periods are coprime. So neighbouring seeds differ
+    /// in several choices, and 4,620 seeds cover every combination.
+    fn from_seed(seed: u64) -> Self {
         // `--local` changes one Kong, and hybrid mode has two.
         let (store, control) = match seed % 5 {
             0 => (Store::Postgres, Control::Cluster),
@@ -194,7 +197,7 @@ impl Script {
         let strategy = select(Vec::from_iter(weighted));
         let random = std::iter::repeat_with(|| strategy.new_tree(&mut runner).unwrap().current());
 
-        let setup = Setup::of(seed);
+        let setup = Setup::from_seed(seed);
         Self {
             setup,
             commands: keep_possible(setup, random).take(length).collect(),
@@ -208,8 +211,12 @@ impl Script {
             .map(|line| line.split('#').next().unwrap_or_default());
         let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
         let [store, control, language, routes, connections, commands @ ..] = &words[..] else {
-            panic!("a script begins with a gateway, such as: {}", Setup::of(0));
+            panic!(
+                "a script begins with a gateway, such as: {}",
+                Setup::from_seed(0)
+            );
         };
+
         // The layout is optional.
         let layout = commands.first().and_then(|word| Layout::parse(word));
         let commands = &commands[usize::from(layout.is_some())..];
@@ -230,19 +237,20 @@ impl Script {
         }
     }
 
-    /// The scripts that lack a run of commands, but end with the same one. Those that lack the longest runs come first.
-    pub fn shortenings(&self) -> impl Iterator<Item = Self> {
+    /// The candidates for shrinking: scripts that omit consecutive commands but keep the last one.
+    /// The longest omissions come first.
+    pub fn shrink_candidates(&self) -> impl Iterator<Item = Self> {
         let last = self.commands.len() - 1;
-        let lengths = std::iter::successors(Some(last.div_ceil(2).max(1)), |length| {
-            (*length > 1).then_some(length / 2)
-        });
-        let gaps = lengths.flat_map(move |length| {
-            (1..=last)
-                .rev()
-                .step_by(length)
-                .map(move |end| end.saturating_sub(length)..end)
-        });
-        let scripts = gaps.map(|gap| {
+        let mut gaps = Vec::new();
+        let mut gap_length = last.div_ceil(2).max(1);
+        while gap_length > 0 {
+            for end in (1..=last).rev().step_by(gap_length) {
+                gaps.push(end.saturating_sub(gap_length)..end);
+            }
+            gap_length /= 2;
+        }
+
+        let scripts = gaps.into_iter().map(|gap| {
             let rest = self.commands[..gap.start]
                 .iter()
                 .chain(&self.commands[gap.end..]);
@@ -264,7 +272,7 @@ fn keep_possible(
     commands.filter(move |command| {
         let is_possible = model.allows(*command);
         if is_possible {
-            model.follow(*command);
+            model.advance(*command);
         }
         is_possible
     })

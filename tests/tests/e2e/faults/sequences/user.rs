@@ -1,4 +1,4 @@
-//! Runs each command as a user would, and checks the laws after it.
+//! Runs each command of a script as a user would, and checks the invariants after it.
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
@@ -8,25 +8,22 @@ use serde_json::json;
 
 use super::checks;
 use super::gateway::{Gateway, create};
-use super::model::{File, Flaw, Model, Release, Route};
+use super::model::{ApplyFile, Flaw, Model, Release, Route};
 use super::releases::{write_file, write_release};
 use super::script::{Command, Connections, Control, Setup, Store};
 use super::websockets::Websocket;
+use crate::fixtures::exit_code::{IN_PROGRESS, OPERATION_FAILED, SUCCESS};
 
-/// Exit codes.
-const DONE: i32 = 0;
-const TAKEN_BACK: i32 = 3;
-const UNFINISHED: i32 = 8;
-
-/// No command needs so long, unless it waits for a client.
+/// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
-/// The default of `max_old_generations`. With so many sets of old workers, an ordinary change rightly waits.
-const MOST_OLD_SETS: usize = 4;
-/// So many requests show kctl that a node has traffic.
+/// The default of `max_old_generations`: at this many old worker sets, an ordinary change waits.
+const MAX_OLD_WORKER_SETS: usize = 4;
+/// Enough requests for kctl to see that a node has traffic.
 const WARM_UP_REQUESTS: u64 = 40;
 
 pub struct User {
-    /// One for each proxy, from each change of the release. They close before Kong stops.
+    /// For each change of the release, one websocket to every proxy. This field is first, so that
+    /// they close before Kong stops.
     websockets: Vec<Vec<Websocket>>,
     pub gateway: Gateway,
     model: Model,
@@ -58,10 +55,10 @@ impl User {
             "the script cannot {command} here"
         );
         let before = self.model.clone();
-        self.model.follow(command);
+        self.model.advance(command);
         self.output.clear();
-        self.move_websockets(command);
-        self.act(command, &before);
+        self.rotate_websockets(command);
+        self.execute(command, &before);
         self.last_command = Some(command);
 
         checks::assert_served(&self.gateway, &self.model);
@@ -79,7 +76,7 @@ impl User {
             );
         }
         checks::assert_commands_parse(&self.output);
-        checks::assert_at_rest(&self.gateway, &self.model, !self.websockets.is_empty());
+        checks::assert_idle(&self.gateway, &self.model, !self.websockets.is_empty());
     }
 
     /// Tries a throwing release while no client closes its websocket, and gives up.
@@ -88,30 +85,32 @@ impl User {
         self.install(
             self.model.new_release(Some(Flaw::Throws)),
             &["--detach"],
-            DONE,
+            SUCCESS,
         );
         self.gateway
             .cluster()
             .waits_for(NAME, "TOO_MANY_OLD_WORKERS");
         checks::assert_served(&self.gateway, &self.model);
 
-        self.kctl(&["operation", "abort", NAME], DONE);
+        self.kctl(&["operation", "abort", NAME], SUCCESS);
         checks::assert_served(&self.gateway, &self.model);
-        checks::assert_at_rest(&self.gateway, &self.model, true);
+        checks::assert_idle(&self.gateway, &self.model, true);
     }
 
-    /// Opens one more websocket before a reload. Clients leave only where kctl is right to wait for them.
-    fn move_websockets(&mut self, command: Command) {
+    /// Opens another websocket before a command that reloads Kong, which keeps a worker set alive.
+    /// Closes the oldest ones only where kctl would rightly wait for them.
+    fn rotate_websockets(&mut self, command: Command) {
         let is_fix = self.last_command == Some(Command::InstallThrowing);
         let limit = match command {
             _ if self.gateway.setup.connections == Connections::Short => return,
             Command::Disable | Command::Remove | Command::Restart => {
                 return self.websockets.clear();
             }
+            // The way back must not wait for old workers (I24).
             Command::Undo | Command::UndoToFirst | Command::UndoAndAbort | Command::Enable => {
                 usize::MAX
             }
-            Command::Install if is_fix => MOST_OLD_SETS + 1,
+            Command::Install if is_fix => MAX_OLD_WORKER_SETS + 1,
             Command::Install
             | Command::ChangeSchema
             | Command::InstallThrowing
@@ -119,7 +118,7 @@ impl User {
             | Command::HarmAndUndo
             | Command::CanaryAndAbort
             | Command::Apply
-            | Command::ApplyFormer => MOST_OLD_SETS,
+            | Command::ApplyFormer => MAX_OLD_WORKER_SETS,
             _ => return,
         };
         while self.websockets.len() >= limit {
@@ -129,13 +128,18 @@ impl User {
             .push(self.gateway.proxies().iter().map(Websocket::open).collect());
     }
 
-    fn act(&mut self, command: Command, before: &Model) {
+    /// Runs kctl for `command`. `before` is the model of the state before it.
+    fn execute(&mut self, command: Command, before: &Model) {
         let key = format!("key={}", before.new_key());
         let has_database = self.gateway.setup.store != Store::DbLess;
         match command {
-            Command::Install => self.install(before.new_release(None), &[], DONE),
+            Command::Install => self.install(before.new_release(None), &[], SUCCESS),
             Command::ChangeSchema if before.chosen_extra().is_some() => {
-                self.install(before.new_schema(), &[], TAKEN_BACK);
+                self.install(
+                    before.new_release_with_other_schema(),
+                    &[],
+                    OPERATION_FAILED,
+                );
                 let code = if has_database {
                     "CONFIG_BREAKS"
                 } else {
@@ -147,10 +151,16 @@ impl User {
                     self.output
                 );
             }
-            Command::ChangeSchema => self.install(before.new_schema(), &[], DONE),
+            Command::ChangeSchema => {
+                self.install(before.new_release_with_other_schema(), &[], SUCCESS)
+            }
             Command::InstallThrowing => {
                 let clients = self.start_clients();
-                self.install(before.new_wide_release(Some(Flaw::Throws)), &[], TAKEN_BACK);
+                self.install(
+                    before.new_release_with_extra(Some(Flaw::Throws)),
+                    &[],
+                    OPERATION_FAILED,
+                );
                 if let [first, .., last] = clients.take_errors()[..] {
                     println!("clients got errors for {:.1?}", last - first);
                 }
@@ -158,38 +168,46 @@ impl User {
             Command::InstallBroken => {
                 let unchecked = ["--no-lint", "--preflight", "parse"];
                 self.install(
-                    before.new_wide_release(Some(Flaw::DoesNotStart)),
+                    before.new_release_with_extra(Some(Flaw::DoesNotStart)),
                     &unchecked,
-                    TAKEN_BACK,
+                    OPERATION_FAILED,
                 );
             }
-            Command::HarmAndUndo => self.harm_and_undo(before.new_wide_release(Some(Flaw::Throws))),
+            Command::HarmAndUndo => {
+                self.harm_and_undo(before.new_release_with_extra(Some(Flaw::Throws)))
+            }
             Command::CanaryAndAbort => {
-                let source = self.write(before.new_wide_release(None));
+                let source = self.write_source(before.new_release_with_extra(None));
                 self.abort_after_canary(&["install", &source]);
             }
             Command::UndoAndAbort => self.abort_after_canary(&["undo", NAME]),
             Command::DetachAndAbort => {
-                self.change_plugin(&["remove", NAME, "--step", "detach"], DONE);
+                self.change_plugin(&["remove", NAME, "--step", "detach"], SUCCESS);
                 // An abort that re-creates entities ends as compensated.
                 self.kctl(
                     &["operation", "abort", NAME],
-                    if has_database { TAKEN_BACK } else { DONE },
+                    if has_database {
+                        OPERATION_FAILED
+                    } else {
+                        SUCCESS
+                    },
                 );
             }
-            Command::SetKey => self.set(Route::Busy, &key),
-            Command::SetIdleKey => self.set(Route::Idle, &key),
-            Command::SetExtra => self.set(Route::Busy, &format!("extra={}", before.new_extra())),
-            Command::ResetExtra => self.set(Route::Busy, "extra=null"),
+            Command::SetKey => self.set_config(Route::Busy, &key),
+            Command::SetIdleKey => self.set_config(Route::Idle, &key),
+            Command::SetExtra => {
+                self.set_config(Route::Busy, &format!("extra={}", before.new_extra()))
+            }
+            Command::ResetExtra => self.set_config(Route::Busy, "extra=null"),
             Command::ConfigureByHand => self.configure_by_hand(&before.new_key()),
-            Command::UndoConfig => self.kctl(&["config", "undo"], DONE),
+            Command::UndoConfig => self.kctl(&["config", "undo"], SUCCESS),
             Command::Apply => self.apply(&before.new_file()),
             Command::ApplyFormer => self.apply(before.oldest_file.as_ref().unwrap()),
-            Command::Disable => self.change_plugin(&["disable", NAME], DONE),
-            Command::Enable => self.kctl(&["plugin", "enable", NAME], DONE),
-            Command::Remove => self.change_plugin(&["remove", NAME], DONE),
-            Command::Undo => self.change_plugin(&["undo", NAME], DONE),
-            Command::UndoToFirst => self.change_plugin(&["undo", NAME, "--to", "1"], DONE),
+            Command::Disable => self.change_plugin(&["disable", NAME], SUCCESS),
+            Command::Enable => self.kctl(&["plugin", "enable", NAME], SUCCESS),
+            Command::Remove => self.change_plugin(&["remove", NAME], SUCCESS),
+            Command::Undo => self.change_plugin(&["undo", NAME], SUCCESS),
+            Command::UndoToFirst => self.change_plugin(&["undo", NAME, "--to", "1"], SUCCESS),
             Command::Restart => {
                 self.command_lines.push("kong restart".to_owned());
                 self.gateway.restart();
@@ -197,30 +215,34 @@ impl User {
         }
     }
 
-    fn kctl(&mut self, args: &[&str], expected: i32) {
+    /// Runs kctl, records its command line and output, and checks its exit code.
+    fn kctl(&mut self, args: &[&str], expected_code: i32) {
         let line = format!("kctl {}", args.join(" "))
             .replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
         self.command_lines.push(line.clone());
         let KctlOutput { code, out, err } =
             self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
         println!("$ {line}\n{err}{out}");
-        assert!(
-            code == expected,
-            "the exit code is {code}, not {expected}\n{line}\n{err}{out}"
+        assert_eq!(
+            code, expected_code,
+            "the exit code is {code}, not {expected_code}\n{line}\n{err}{out}"
         );
         self.output += &(err + &out);
     }
 
-    fn change_plugin(&mut self, args: &[&str], expected: i32) {
+    fn change_plugin(&mut self, args: &[&str], expected_code: i32) {
         let target: &[&str] = if self.gateway.setup.control == Control::Cluster {
             &["--all-nodes"]
         } else {
             &[]
         };
-        self.kctl(&[&["plugin"], args, target, &["-y"]].concat(), expected);
+        self.kctl(
+            &[&["plugin"], args, target, &["-y"]].concat(),
+            expected_code,
+        );
     }
 
-    fn write(&self, release: Release) -> String {
+    fn write_source(&self, release: Release) -> String {
         write_release(
             self.gateway.cluster().temp(),
             self.gateway.setup.language,
@@ -230,12 +252,12 @@ impl User {
         .to_string()
     }
 
-    fn install(&mut self, release: Release, options: &[&str], expected: i32) {
-        let source = self.write(release);
-        self.change_plugin(&[&["install", &source], options].concat(), expected);
+    fn install(&mut self, release: Release, options: &[&str], expected_code: i32) {
+        let source = self.write_source(release);
+        self.change_plugin(&[&["install", &source], options].concat(), expected_code);
     }
 
-    fn set(&mut self, route: Route, value: &str) {
+    fn set_config(&mut self, route: Route, value: &str) {
         self.kctl(
             &[
                 "config",
@@ -246,11 +268,11 @@ impl User {
                 route.as_str(),
                 "-y",
             ],
-            DONE,
+            SUCCESS,
         );
     }
 
-    fn apply(&mut self, file: &File) {
+    fn apply(&mut self, file: &ApplyFile) {
         let path = write_file(
             self.gateway.cluster().temp(),
             self.gateway.setup.language,
@@ -258,7 +280,7 @@ impl User {
         );
         self.kctl(
             &["apply", "-f", path.to_str().unwrap(), "--prune", "-y"],
-            DONE,
+            SUCCESS,
         );
     }
 
@@ -270,6 +292,7 @@ impl User {
             &path,
             json!({"name": NAME, "config": {"key": key}}),
         );
+
         // Nothing tells when the last worker has it, except many answers in a row.
         until("all workers to have the configuration", || {
             (0..20)
@@ -287,27 +310,27 @@ impl User {
     }
 
     fn harm_and_undo(&mut self, release: Release) {
-        self.install(release, &["--no-traffic-check"], DONE);
+        self.install(release, &["--no-traffic-check"], SUCCESS);
         let _clients = Clients::of(self.gateway.proxies());
         until("status to name the harm", || {
             let status = self.gateway.status();
             checks::assert_fixes_parse(&status);
-            let named = checks::problems(&status);
-            (named.contains(&"PLUGIN_THROWS") || named.contains(&"PLUGIN_SERVER_DOWN"))
+            let codes = checks::problem_codes(&status);
+            (codes.contains(&"PLUGIN_THROWS") || codes.contains(&"PLUGIN_SERVER_DOWN"))
                 .then_some(())
         });
-        self.change_plugin(&["undo", NAME], DONE);
+        self.change_plugin(&["undo", NAME], SUCCESS);
     }
 
     fn abort_after_canary(&mut self, args: &[&str]) {
         let args = [args, &["--pause-after", "canary"]].concat();
         match self.gateway.setup.control {
-            Control::Local => self.change_plugin(&args, UNFINISHED),
+            Control::Local => self.change_plugin(&args, IN_PROGRESS),
             Control::Cluster => {
-                self.change_plugin(&[&args[..], &["--detach"]].concat(), DONE);
+                self.change_plugin(&[&args[..], &["--detach"]].concat(), SUCCESS);
                 self.gateway.cluster().waits_for(NAME, "CANARY_PAUSED");
             }
         }
-        self.kctl(&["operation", "abort", NAME], DONE);
+        self.kctl(&["operation", "abort", NAME], SUCCESS);
     }
 }

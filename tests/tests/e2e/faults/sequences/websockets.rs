@@ -13,7 +13,7 @@ use serde_json::Value;
 pub const ROUTE: &str = "socket";
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
 
-/// It serves until the test's process ends.
+/// The address of the upstream, which serves until the test's process ends.
 pub static UPSTREAM: LazyLock<SocketAddr> = LazyLock::new(|| {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -65,6 +65,7 @@ impl Websocket {
         Self(stream)
     }
 
+    /// Whether the connection still works: a byte that is sent comes back.
     pub fn echoes(&self) -> bool {
         let mut stream = &self.0;
         stream

@@ -7,10 +7,12 @@ use std::process::Command;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use serde_json::{Value, json};
 
+use crate::fixtures::exit_code;
 use crate::fixtures::node::{Node, SCHEMA, handler};
 
-/// A node with `plugins` in a directory of the user's own, which is in its Lua path.
-pub fn with_plugins(directive: &str, plugins: &[&str]) -> Node {
+/// A node that is not started, with the line `directive` in its kong.conf and the files of
+/// `plugins` in its Lua path.
+pub fn node_with_plugins(directive: &str, plugins: &[&str]) -> Node {
     let node = Node::new("");
     let text = format!(
         "{}lua_package_path = {}/?.lua;;\n{directive}\n",
@@ -19,48 +21,50 @@ pub fn with_plugins(directive: &str, plugins: &[&str]) -> Node {
     );
     node.write_conf(&text);
     for name in plugins {
-        place(&node, name, "");
+        write_plugin(&node, name, "");
     }
     node
 }
 
-pub fn tree(node: &Node, name: &str) -> PathBuf {
+pub fn plugin_dir(node: &Node, name: &str) -> PathBuf {
     node.path("lua/kong/plugins").join(name)
 }
 
-pub fn place(node: &Node, name: &str, more: &str) {
-    let directory = tree(node, name);
+pub fn write_plugin(node: &Node, name: &str, extra_code: &str) {
+    let directory = plugin_dir(node, name);
     fs::create_dir_all(&directory).unwrap();
-    fs::write(directory.join("handler.lua"), handler("1.0.0", more)).unwrap();
+    fs::write(directory.join("handler.lua"), handler("1.0.0", extra_code)).unwrap();
     fs::write(directory.join("schema.lua"), SCHEMA.replace("NAME", name)).unwrap();
 }
 
-pub fn use_it(node: &Node, name: &str) {
+/// Configures the plugin globally, so that it counts as in use.
+pub fn configure_plugin(node: &Node, name: &str) {
     let config = json!({ "_format_version": "3.0", "plugins": [{ "name": name }] });
     assert_eq!(node.send("POST", "/config", config).0, 201);
 }
 
-pub fn load(node: &Node) {
+/// Loads kong.conf as a person would. Kong may reject the reload.
+pub fn prepare_and_reload(node: &Node) {
     let conf = node.conf();
     let prefix = node.prefix();
-    let prepared = node.kong(&[
+    let output = node.kong(&[
         "prepare",
         "-c",
         conf.to_str().unwrap(),
         "-p",
         prefix.to_str().unwrap(),
     ]);
-    assert!(prepared.status.success(), "{prepared:?}");
-    let _refused_or_not = node.kong(&["reload", "-p", prefix.to_str().unwrap()]);
+    assert!(output.status.success(), "{output:?}");
+    let _ = node.kong(&["reload", "-p", prefix.to_str().unwrap()]);
 }
 
-pub fn replace(node: &Node, from: &str, to: &str) {
+pub fn edit_conf(node: &Node, from: &str, to: &str) {
     let text = node.read_conf();
     assert!(text.contains(from), "{text}");
     node.write_conf(&text.replace(from, to));
 }
 
-pub fn ran(node: &Node, args: &[&str]) -> KctlOutput {
+pub fn run_doctor(node: &Node, args: &[&str]) -> KctlOutput {
     command(node, &node.bin, args).output().unwrap().into()
 }
 
@@ -84,21 +88,27 @@ pub fn command(node: &Node, bin: &Path, args: &[&str]) -> Command {
     command
 }
 
+/// Runs the doctor, and returns its exit code and its JSON report.
 pub fn doctor(node: &Node, args: &[&str]) -> (i32, Value) {
-    doctor_of(node, &node.bin, args)
+    doctor_with_bin(node, &node.bin, args)
+}
+
+pub fn doctor_exit_code(node: &Node, args: &[&str]) -> i32 {
+    let (exit_status, _) = doctor(node, args);
+    exit_status
 }
 
 /// Like [`doctor`], with another Kong executable than the node's own.
-pub fn doctor_of(node: &Node, bin: &Path, args: &[&str]) -> (i32, Value) {
-    let ran: KctlOutput = command(node, bin, &[args, &["-o", "json"]].concat())
+pub fn doctor_with_bin(node: &Node, bin: &Path, args: &[&str]) -> (i32, Value) {
+    let output: KctlOutput = command(node, bin, &[args, &["-o", "json"]].concat())
         .output()
         .unwrap()
         .into();
-    let report = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
-    (ran.code, report)
+    let report = serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+    (output.code, report)
 }
 
-pub fn codes(report: &Value) -> Vec<&str> {
+pub fn finding_codes(report: &Value) -> Vec<&str> {
     report["findings"]
         .as_array()
         .unwrap()
@@ -108,23 +118,22 @@ pub fn codes(report: &Value) -> Vec<&str> {
 }
 
 /// Runs the doctor. Asserts the code of its first finding and the exit code for that severity, and returns the finding.
-pub fn first(node: &Node, code: &str) -> Value {
-    let (exit, report) = doctor(node, &[]);
-    assert_eq!(codes(&report).first(), Some(&code), "{report:#}");
-    assert_eq!(
-        exit,
-        if report["findings"][0]["severity"] == "error" {
-            1
-        } else {
-            2
-        },
-        "{report:#}"
-    );
-    report["findings"][0].clone()
+pub fn expect_first_finding(node: &Node, code: &str) -> Value {
+    let (exit_status, report) = doctor(node, &[]);
+    assert_eq!(finding_codes(&report).first(), Some(&code), "{report:#}");
+    let finding = report["findings"][0].clone();
+    let expected = if finding["severity"] == "error" {
+        exit_code::ERROR
+    } else {
+        exit_code::FINDINGS
+    };
+    assert_eq!(exit_status, expected, "{report:#}");
+    finding
 }
 
-pub fn healed(node: &Node, args: &[&str]) {
-    let (exit, report) = doctor(node, &[&["--fix"], args].concat());
-    assert_eq!(exit, 0, "{report:#}");
-    assert_eq!(doctor(node, &[]).0, 0);
+/// Runs `--fix` with these further arguments, and checks that no finding is left.
+pub fn assert_fix_heals(node: &Node, args: &[&str]) {
+    let (exit_status, report) = doctor(node, &[&["--fix"], args].concat());
+    assert_eq!(exit_status, 0, "{report:#}");
+    assert_eq!(doctor_exit_code(node, &[]), 0);
 }

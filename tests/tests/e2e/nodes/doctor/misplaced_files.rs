@@ -8,20 +8,25 @@ use std::process::Command;
 use kctl_tests::until;
 use serde_json::Value;
 
-use super::fixture::{codes, doctor, first, load, replace, tree, with_plugins};
+use super::fixture::{
+    doctor, doctor_exit_code, edit_conf, expect_first_finding, finding_codes, node_with_plugins,
+    plugin_dir, prepare_and_reload,
+};
+use crate::fixtures::exit_code;
 use crate::fixtures::node::{Node, SCHEMA, handler};
+use crate::fixtures::output::assert_contains;
 
 /// All findings on a healthy node whose Kong was never started.
 const NEVER_STARTED: [&str; 2] = ["KONG_DOWN", "NOT_PREPARED"];
 
-fn write_plugin(folder: &Path, name: &str) {
+fn write_plugin_into(folder: &Path, name: &str) {
     fs::create_dir_all(folder).unwrap();
     fs::write(folder.join("handler.lua"), handler("1.0.0", "")).unwrap();
     fs::write(folder.join("schema.lua"), SCHEMA.replace("NAME", name)).unwrap();
 }
 
 /// Applies the suggested fix: a new line of kong.conf, commands, or both.
-fn follow(node: &Node, finding: &Value) {
+fn apply_suggested_fix(node: &Node, finding: &Value) {
     let fix = finding["fix"].as_str().unwrap();
     if let Some((_, rest)) = fix.split_once("write `lua_package_path = ") {
         let line = format!("lua_package_path = {}", rest.split_once('`').unwrap().0);
@@ -33,30 +38,33 @@ fn follow(node: &Node, finding: &Value) {
             .to_owned();
         node.write_conf(&text.replace(&old, &line));
     }
+
     let commands = fix.split("; then write").next().unwrap();
     if commands.starts_with("mkdir") {
         let commands = commands.replace("kong prepare", &format!("{} prepare", node.bin.display()));
         let commands = commands.replace("kong reload", &format!("{} reload", node.bin.display()));
-        let ran = Command::new("sh")
+        let output = Command::new("sh")
             .args(["-c", &commands])
             .current_dir("/")
             .output()
             .unwrap();
-        assert!(ran.status.success(), "{commands}: {ran:?}");
+        assert!(output.status.success(), "{commands}: {output:?}");
     }
-    load(node);
+    prepare_and_reload(node);
 }
 
-fn is_left_alone(node: &Node) {
+/// Checks that `--fix` fails and leaves kong.conf unchanged, with and without consent.
+fn assert_fix_changes_nothing(node: &Node) {
     let before = node.read_conf();
     for args in [&["--fix"][..], &["--fix", "--yes"]] {
-        assert_eq!(doctor(node, args).0, 1);
+        assert_eq!(doctor_exit_code(node, args), exit_code::ERROR);
         assert_eq!(node.read_conf(), before);
     }
 }
 
 #[test]
 fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
+    // The entry in the Lua path, and the folder that really has the plugin.
     for (entry, folder) in [
         ("plugins/?.lua", "plugins/foo"),
         ("lua/?.lua", "kong/plugins/foo"),
@@ -64,18 +72,16 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
         ("lua/kong/plugins/?.lua", "lua/kong/plugins/foo"),
         ("lua/foo/?.lua", "lua/foo"),
     ] {
-        let node = with_plugins("plugins = bundled", &[]);
-        write_plugin(&node.path(folder), "foo");
+        let node = node_with_plugins("plugins = bundled", &[]);
+        write_plugin_into(&node.path(folder), "foo");
         let lua = node.path("lua/?.lua").display().to_string();
-        replace(&node, &lua, &node.path(entry).display().to_string());
+        edit_conf(&node, &lua, &node.path(entry).display().to_string());
         node.start();
-        replace(&node, "plugins = bundled", "plugins = bundled,foo");
-        let finding = first(&node, "PLUGIN_ELSEWHERE");
-        assert_eq!(
-            (&finding["subject"], &finding["can_fix"]),
-            (&"foo".into(), &false.into()),
-            "{finding:#}"
-        );
+        edit_conf(&node, "plugins = bundled", "plugins = bundled,foo");
+        let finding = expect_first_finding(&node, "PLUGIN_ELSEWHERE");
+        assert_eq!(finding["subject"], "foo", "{finding:#}");
+        assert_eq!(finding["can_fix"], false, "{finding:#}");
+
         let message = finding["message"].as_str().unwrap();
         assert!(
             message.contains(&node.path(folder).display().to_string()),
@@ -85,11 +91,12 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
             !finding.to_string().contains("remove it from"),
             "{finding:#}"
         );
-        is_left_alone(&node);
-        follow(&node, &finding);
+        assert_fix_changes_nothing(&node);
+        apply_suggested_fix(&node, &finding);
+
         // Workers from before the reload can still answer for a moment.
-        until(&format!("a sound node after {entry} {folder}"), || {
-            (doctor(&node, &[]).0 == 0).then_some(())
+        until(&format!("a healthy node after {entry} {folder}"), || {
+            (doctor_exit_code(&node, &[]) == 0).then_some(())
         });
         assert_eq!(
             node.loaded("foo").as_deref(),
@@ -101,40 +108,31 @@ fn files_outside_the_lua_path_are_found_and_the_suggested_fix_works() {
 
 #[test]
 fn a_misspelt_plugin_name_is_corrected() {
-    for written in [
+    for misspelling in [
         "kong-plugin-foo-bar",
         "Foo-Bar",
         "foo_bar",
         "foo-bar.lua",
         "kong.plugins.foo-bar",
     ] {
-        let node = with_plugins(&format!("plugins = bundled,{written}"), &["foo-bar"]);
-        let finding = first(&node, "PLUGIN_MISNAMED");
-        assert!(
-            finding["message"]
-                .as_str()
-                .unwrap()
-                .contains("`foo-bar` is installed"),
-            "{finding:#}"
+        let node = node_with_plugins(&format!("plugins = bundled,{misspelling}"), &["foo-bar"]);
+        let finding = expect_first_finding(&node, "PLUGIN_MISNAMED");
+        assert_contains(
+            finding["message"].as_str().unwrap(),
+            "`foo-bar` is installed",
         );
-        assert!(
-            finding["fix"]
-                .as_str()
-                .unwrap()
-                .contains("`plugins = bundled,foo-bar`"),
-            "{finding:#}"
+        assert_contains(
+            finding["fix"].as_str().unwrap(),
+            "`plugins = bundled,foo-bar`",
         );
+
         let (_, report) = doctor(&node, &["--fix"]);
-        assert_eq!(codes(&report), NEVER_STARTED, "{report:#}");
-        assert!(
-            node.read_conf().contains("plugins = bundled,foo-bar\n"),
-            "{}",
-            node.read_conf()
-        );
+        assert_eq!(finding_codes(&report), NEVER_STARTED, "{report:#}");
+        assert_contains(&node.read_conf(), "plugins = bundled,foo-bar\n");
     }
-    let node = with_plugins("plugins = bundled,rate_limiting", &[]);
+    let node = node_with_plugins("plugins = bundled,rate_limiting", &[]);
     assert!(
-        first(&node, "PLUGIN_MISNAMED")["fix"]
+        expect_first_finding(&node, "PLUGIN_MISNAMED")["fix"]
             .as_str()
             .unwrap()
             .contains("`plugins = bundled`")
@@ -144,78 +142,76 @@ fn a_misspelt_plugin_name_is_corrected() {
 #[test]
 fn a_lua_path_entry_without_a_question_mark_is_corrected() {
     for entry in ["lua", "lua/", "lua/kong/plugins", "lua/*.lua"] {
-        let node = with_plugins("plugins = bundled,foo", &["foo"]);
-        let right = node.read_conf();
-        replace(&node, "lua/?.lua", entry);
-        let finding = first(&node, "LUA_PATH_MISWRITTEN");
-        assert!(
-            finding["message"].as_str().unwrap().contains(entry),
-            "{finding:#}"
-        );
+        let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
+        let correct_conf = node.read_conf();
+        edit_conf(&node, "lua/?.lua", entry);
+        let finding = expect_first_finding(&node, "LUA_PATH_MISWRITTEN");
+        assert_contains(finding["message"].as_str().unwrap(), entry);
         let (_, report) = doctor(&node, &["--fix"]);
-        assert_eq!(codes(&report), NEVER_STARTED, "{report:#}");
-        assert_eq!(node.read_conf(), right);
+        assert_eq!(finding_codes(&report), NEVER_STARTED, "{report:#}");
+        assert_eq!(node.read_conf(), correct_conf);
     }
 }
 
 #[test]
 fn a_misspelt_lua_package_path_key_is_the_first_finding() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
-    let right = node.read_conf();
-    replace(&node, "lua_package_path", "lua_pakage_path");
-    let finding = first(&node, "CONF_KEY_UNKNOWN");
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
+    let correct_conf = node.read_conf();
+    edit_conf(&node, "lua_package_path", "lua_pakage_path");
+    let finding = expect_first_finding(&node, "CONF_KEY_UNKNOWN");
     assert_eq!(finding["severity"], "error", "{finding:#}");
     let (_, report) = doctor(&node, &["--fix"]);
-    assert_eq!(codes(&report), NEVER_STARTED, "{report:#}");
-    assert_eq!(node.read_conf(), right);
+    assert_eq!(finding_codes(&report), NEVER_STARTED, "{report:#}");
+    assert_eq!(node.read_conf(), correct_conf);
 }
 
 #[test]
 fn a_folder_in_the_place_of_a_file_is_named() {
     for file in ["schema.lua", "handler.lua"] {
-        let node = with_plugins("plugins = bundled,foo", &["foo"]);
-        fs::remove_file(tree(&node, "foo").join(file)).unwrap();
-        fs::create_dir(tree(&node, "foo").join(file)).unwrap();
-        let finding = first(&node, "FILE_IS_FOLDER");
-        assert!(
-            finding["message"]
-                .as_str()
-                .unwrap()
-                .contains(&format!("foo/{file} is a folder")),
-            "{finding:#}"
+        let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
+        fs::remove_file(plugin_dir(&node, "foo").join(file)).unwrap();
+        fs::create_dir(plugin_dir(&node, "foo").join(file)).unwrap();
+        let finding = expect_first_finding(&node, "FILE_IS_FOLDER");
+        assert_contains(
+            finding["message"].as_str().unwrap(),
+            &format!("foo/{file} is a folder"),
         );
-        is_left_alone(&node);
+        assert_fix_changes_nothing(&node);
     }
 }
 
 #[test]
 fn a_relative_lua_path_is_resolved_from_kongs_working_directory() {
     let node = Node::new("plugins = bundled,foo\n");
-    write_plugin(&node.path("home/kong/plugins/foo"), "foo");
+    write_plugin_into(&node.path("home/kong/plugins/foo"), "foo");
     node.start_in(&node.path("home"));
-    let (exit, report) = doctor(&node, &[]);
+    let (exit_status, report) = doctor(&node, &[]);
+    assert_eq!(exit_status, exit_code::FINDINGS, "{report:#}");
     assert_eq!(
-        (exit, codes(&report)),
-        (2, vec!["LUA_PATH_RELATIVE"]),
+        finding_codes(&report),
+        vec!["LUA_PATH_RELATIVE"],
         "{report:#}"
     );
+
     let finding = &report["findings"][0];
-    assert!(
-        finding["message"]
-            .as_str()
-            .unwrap()
-            .contains(&node.path("home").display().to_string())
+    assert_contains(
+        finding["message"].as_str().unwrap(),
+        &node.path("home").display().to_string(),
     );
+
+    // Add the line that the fix quotes.
     let fix = finding["fix"].as_str().unwrap();
     let line = fix.split('`').nth(1).unwrap();
     node.write_conf(&format!("{}{line}\n", node.read_conf()));
-    load(&node);
-    until("a sound node", || (doctor(&node, &[]).0 == 0).then_some(()));
+    prepare_and_reload(&node);
+    until("a healthy node", || {
+        (doctor_exit_code(&node, &[]) == 0).then_some(())
+    });
 }
 
 #[test]
 fn a_missing_plugin_server_is_named() {
-    let node = with_plugins("plugins = bundled,in-python", &[]);
+    let node = node_with_plugins("plugins = bundled,in-python", &[]);
     let server = node.path("bin/server").display().to_string();
     let text =
         format!("pluginserver_names = snake\npluginserver_snake_query_cmd = {server} --dump\n");
@@ -223,13 +219,10 @@ fn a_missing_plugin_server_is_named() {
         "{}{text}pluginserver_snake_start_cmd = {server}\n",
         node.read_conf()
     ));
-    let finding = first(&node, "PLUGIN_SERVER_MISSING");
-    assert!(
-        finding["message"]
-            .as_str()
-            .unwrap()
-            .contains(&format!("{server} does not exist")),
-        "{finding:#}"
+    let finding = expect_first_finding(&node, "PLUGIN_SERVER_MISSING");
+    assert_contains(
+        finding["message"].as_str().unwrap(),
+        &format!("{server} does not exist"),
     );
     assert!(
         finding["details"]
@@ -237,37 +230,41 @@ fn a_missing_plugin_server_is_named() {
             .contains("pluginserver_snake_query_cmd"),
         "{finding:#}"
     );
-    is_left_alone(&node);
+    assert_fix_changes_nothing(&node);
 }
 
 #[test]
 fn a_value_cut_off_by_a_hash_is_reported_without_showing_secrets() {
-    let node = with_plugins(
+    let node = node_with_plugins(
         "plugins = bundled\npg_password = winter#42\npg_user = kong#two",
         &[],
     );
     let (_, report) = doctor(&node, &[]);
-    let cut: Vec<String> = report["findings"]
+    let findings: Vec<String> = report["findings"]
         .as_array()
         .unwrap()
         .iter()
         .filter(|f| f["code"] == "CONF_VALUE_CUT")
         .map(Value::to_string)
         .collect();
-    assert_eq!(cut.len(), 2, "{report:#}");
+    assert_eq!(findings.len(), 2, "{report:#}");
     assert!(
-        cut.iter()
+        findings
+            .iter()
             .any(|f| f.contains("only the first 6 characters of `pg_password`")),
         "{report:#}"
     );
     assert!(
-        cut.iter().any(|f| f.contains("only `kong` of `pg_user`")),
+        findings
+            .iter()
+            .any(|f| f.contains("only `kong` of `pg_user`")),
         "{report:#}"
     );
     assert!(!report.to_string().contains("winter"), "{report:#}");
-    replace(&node, "winter#42", "winter\\#42");
-    replace(&node, "kong#two", "kong # two");
-    assert_eq!(codes(&doctor(&node, &[]).1), NEVER_STARTED);
+
+    edit_conf(&node, "winter#42", "winter\\#42");
+    edit_conf(&node, "kong#two", "kong # two");
+    assert_eq!(finding_codes(&doctor(&node, &[]).1), NEVER_STARTED);
 }
 
 #[test]
@@ -285,7 +282,7 @@ fn correcting_an_old_or_wrong_key_keeps_the_bundled_plugins() {
         ),
         ("[kong]\nplugins = foo", &["--fix", "--yes"]),
     ] {
-        let node = with_plugins(lines, &["foo"]);
+        let node = node_with_plugins(lines, &["foo"]);
         node.start();
         let (_, report) = doctor(&node, &[]);
         let fix = report["findings"][0]["fix"].as_str().unwrap();
@@ -293,10 +290,11 @@ fn correcting_an_old_or_wrong_key_keeps_the_bundled_plugins() {
             lines.starts_with('[') || fix.contains("`plugins = bundled,foo`"),
             "{report:#}"
         );
-        let (exit, report) = doctor(&node, args);
-        assert_eq!(exit, 0, "{lines}: {report:#}");
-        assert!(node.has("foo"), "{lines}: {}", node.read_conf());
-        assert!(node.has("key-auth"), "{lines}: {}", node.read_conf());
+
+        let (exit_status, report) = doctor(&node, args);
+        assert_eq!(exit_status, 0, "{lines}: {report:#}");
+        assert!(node.has_loaded("foo"), "{lines}: {}", node.read_conf());
+        assert!(node.has_loaded("key-auth"), "{lines}: {}", node.read_conf());
         assert_eq!(
             node.read_conf().matches("plugins").count(),
             1,
@@ -308,12 +306,9 @@ fn correcting_an_old_or_wrong_key_keeps_the_bundled_plugins() {
 
 #[test]
 fn a_plugin_with_files_is_removed_from_the_list_only_with_consent() {
-    let node = with_plugins("plugins = bundled,foo", &["foo"]);
-    fs::write(tree(&node, "foo").join("handler.lua"), "return {").unwrap();
-    let finding = first(&node, "PLUGIN_SYNTAX_ERROR");
-    assert_eq!(
-        (&finding["can_fix"], &finding["asks"]),
-        (&true.into(), &true.into()),
-        "{finding:#}"
-    );
+    let node = node_with_plugins("plugins = bundled,foo", &["foo"]);
+    fs::write(plugin_dir(&node, "foo").join("handler.lua"), "return {").unwrap();
+    let finding = expect_first_finding(&node, "PLUGIN_SYNTAX_ERROR");
+    assert_eq!(finding["can_fix"], true, "{finding:#}");
+    assert_eq!(finding["asks"], true, "{finding:#}");
 }

@@ -4,10 +4,12 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use super::fixture::{codes, doctor, ran};
+use super::fixture::{doctor, finding_codes, run_doctor};
+use crate::fixtures::exit_code;
 use crate::fixtures::node::{Node, SCHEMA};
+use crate::fixtures::output::assert_contains;
 
-const CLASS: &str = "local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nH.PRIORITY = 10\nH.VERSION = \
+const OLD_HANDLER: &str = "local Base = require \"kong.plugins.base_plugin\"\nlocal H = Base:extend()\nH.PRIORITY = 10\nH.VERSION = \
                      \"1.0.0\"\nfunction H:new() H.super.new(self, \"foo\") end\nfunction H:access(conf) H.super.access(self) \
                      end\nreturn H\n";
 const OLD_SCHEMA: &str = "return { fields = { value = { type = \"string\" } } }\n";
@@ -16,8 +18,12 @@ const OLD_SCHEMA: &str = "return { fields = { value = { type = \"string\" } } }\
 fn install(node: &Node, name: &str) {
     let directory = node.path("lua/kong/plugins").join(name);
     fs::create_dir_all(&directory).unwrap();
-    fs::write(directory.join("handler.lua"), CLASS.replace("foo", name)).unwrap();
-    let schema = if node.since(1, 0) {
+    fs::write(
+        directory.join("handler.lua"),
+        OLD_HANDLER.replace("foo", name),
+    )
+    .unwrap();
+    let schema = if node.is_at_least(1, 0) {
         SCHEMA.replace("NAME", name)
     } else {
         OLD_SCHEMA.into()
@@ -25,17 +31,17 @@ fn install(node: &Node, name: &str) {
     fs::write(directory.join("schema.lua"), schema).unwrap();
 }
 
-/// Adds `names` to the plugin list.
-fn list(node: &Node, names: &[&str]) {
+/// Lists `names` as plugins and sets the Lua path, in the format of the node's version.
+fn list_plugins(node: &Node, names: &[&str]) {
     let root = node.path("lua").display().to_string();
     let text = node.read_conf();
-    let text = if node.since(0, 9) {
+    let text = if node.is_at_least(0, 9) {
         let lines: String = text
             .lines()
-            .filter(|l| !is_list(l))
+            .filter(|l| !is_plugin_setting(l))
             .map(|l| format!("{l}\n"))
             .collect();
-        let list = if node.since(1, 0) {
+        let list = if node.is_at_least(1, 0) {
             "plugins = bundled,"
         } else {
             "custom_plugins = "
@@ -45,36 +51,32 @@ fn list(node: &Node, names: &[&str]) {
             names.join(",")
         )
     } else {
-        let new = names
+        // Before 0.9 the configuration is YAML.
+        let new_items = names
             .iter()
             .map(|name| format!("  - {name}\n"))
             .filter(|item| !text.contains(item));
-        let items: String = new.collect();
+        let items: String = new_items.collect();
         let text = text.replace("';;'", &format!("'{root}/?.lua;;'"));
-        match node.since(0, 6) {
-            true => text.replace("custom_plugins:\n", &format!("custom_plugins:\n{items}")),
-            false => text.replace(
-                "plugins_available:\n",
-                &format!("plugins_available:\n{items}"),
-            ),
-        }
+        let key_line = format!("{}:\n", plugin_list_key(node));
+        text.replace(&key_line, &format!("{key_line}{items}"))
     };
     node.write_conf(&text);
 }
 
-fn is_list(line: &str) -> bool {
+fn is_plugin_setting(line: &str) -> bool {
     line.starts_with("lua_package_path =")
         || line.starts_with("plugins =")
         || line.starts_with("custom_plugins =")
 }
 
 /// Loads the configuration in the way of this version: by a reload or a restart.
-fn load(node: &Node) {
+fn load_conf(node: &Node) {
     let conf = node.conf();
     let prefix = node.prefix();
     let conf = conf.to_str().unwrap();
     let prefix = prefix.to_str().unwrap();
-    let done = if node.since(0, 11) {
+    let output = if node.is_at_least(0, 11) {
         assert!(
             node.kong(&["prepare", "-c", conf, "-p", prefix])
                 .status
@@ -84,81 +86,86 @@ fn load(node: &Node) {
     } else {
         node.kong(&["restart", "-c", conf])
     };
-    assert!(done.status.success(), "{done:?}");
+    assert!(output.status.success(), "{output:?}");
+
     kctl_tests::until("the plugin", || {
-        (node.get("/").is_ok() && node.has("foo")).then_some(())
+        (node.get("/").is_ok() && node.has_loaded("foo")).then_some(())
     });
 }
 
-fn key(node: &Node) -> &'static str {
-    match (node.since(0, 14), node.since(0, 6)) {
-        (true, _) => "plugins",
-        (false, true) => "custom_plugins",
-        (false, false) => "plugins_available",
+fn plugin_list_key(node: &Node) -> &'static str {
+    if node.is_at_least(0, 14) {
+        "plugins"
+    } else if node.is_at_least(0, 6) {
+        "custom_plugins"
+    } else {
+        "plugins_available"
     }
 }
 
-fn is_sound_is_broken_and_is_healed(version: &str) {
+/// Lists a plugin without files on a healthy node, and checks that the doctor removes it again.
+fn assert_missing_plugin_is_unlisted(version: &str) {
     let Some(node) = Node::of_version(version) else {
         return;
     };
     install(&node, "foo");
-    list(&node, &["foo"]);
-    load(&node);
-    // Workers from before the reload can still answer for a moment.
-    kctl_tests::until("a sound node", || {
-        codes(&doctor(&node, &[]).1).is_empty().then_some(())
-    });
-    let sound = node.read_conf();
+    list_plugins(&node, &["foo"]);
+    load_conf(&node);
 
-    list(&node, &["foo", "ghost"]);
-    let (exit, report) = doctor(&node, &[]);
+    // Workers from before the reload can still answer for a moment.
+    kctl_tests::until("a healthy node", || {
+        finding_codes(&doctor(&node, &[]).1)
+            .is_empty()
+            .then_some(())
+    });
+    let healthy_conf = node.read_conf();
+
+    list_plugins(&node, &["foo", "ghost"]);
+    let (exit_status, report) = doctor(&node, &[]);
+    assert_eq!(exit_status, exit_code::ERROR, "{version}: {report:#}");
     assert_eq!(
-        (exit, codes(&report)[0]),
-        (1, "NO_HANDLER"),
+        finding_codes(&report)[0],
+        "NO_HANDLER",
         "{version}: {report:#}"
     );
+
     let finding = &report["findings"][0];
-    assert_eq!(
-        (&finding["subject"], &finding["can_fix"]),
-        (&"ghost".into(), &true.into()),
-        "{version}: {report:#}"
+    assert_eq!(finding["subject"], "ghost", "{version}: {report:#}");
+    assert_eq!(finding["can_fix"], true, "{version}: {report:#}");
+    assert_contains(
+        finding["fix"].as_str().unwrap(),
+        &format!("`{}`", plugin_list_key(&node)),
     );
-    assert!(
-        finding["fix"]
-            .as_str()
-            .unwrap()
-            .contains(&format!("`{}`", key(&node))),
-        "{version}: {finding:#}"
-    );
-    if !node.since(0, 11) {
+    if !node.is_at_least(0, 11) {
         // A restart interrupts requests, so it needs consent.
-        let denied = ran(&node, &["--fix"]);
-        assert_eq!(denied.code, 64, "{version}: {denied:?}");
+        let output = run_doctor(&node, &["--fix"]);
+        assert_eq!(output.code, exit_code::USAGE, "{version}: {output:?}");
     }
-    let (exit, report) = doctor(&node, &["--fix", "--yes"]);
-    assert_eq!((exit, codes(&report)), (0, vec![]), "{version}: {report:#}");
-    assert_eq!(node.read_conf(), sound, "{version}");
-    assert!(node.has("foo"), "{version}");
+
+    let (exit_status, report) = doctor(&node, &["--fix", "--yes"]);
+    assert_eq!(exit_status, 0, "{version}: {report:#}");
+    assert!(finding_codes(&report).is_empty(), "{version}: {report:#}");
+    assert_eq!(node.read_conf(), healthy_conf, "{version}");
+    assert!(node.has_loaded("foo"), "{version}");
 }
 
 macro_rules! versions {
     ($($name:ident $version:literal;)*) => { $(
         #[test]
-        fn $name() { is_sound_is_broken_and_is_healed($version); }
+        fn $name() { assert_missing_plugin_is_unlisted($version); }
     )* };
 }
 
 versions! {
-    on_2_8 "2.8.5";
-    on_1_5 "1.5.1";
-    on_1_0 "1.0.3";
-    on_0_14 "0.14.1";
-    on_0_13 "0.13.1";
-    on_0_10 "0.10.4";
-    on_0_9 "0.9.9";
-    on_0_8 "0.8.3";
-    on_0_5 "0.5.4";
+    a_missing_plugin_is_unlisted_on_kong_2_8 "2.8.5";
+    a_missing_plugin_is_unlisted_on_kong_1_5 "1.5.1";
+    a_missing_plugin_is_unlisted_on_kong_1_0 "1.0.3";
+    a_missing_plugin_is_unlisted_on_kong_0_14 "0.14.1";
+    a_missing_plugin_is_unlisted_on_kong_0_13 "0.13.1";
+    a_missing_plugin_is_unlisted_on_kong_0_10 "0.10.4";
+    a_missing_plugin_is_unlisted_on_kong_0_9 "0.9.9";
+    a_missing_plugin_is_unlisted_on_kong_0_8 "0.8.3";
+    a_missing_plugin_is_unlisted_on_kong_0_5 "0.5.4";
 }
 
 #[test]
@@ -175,12 +182,9 @@ fn unsupported_versions_are_reported_and_not_changed() {
         let bin = node.path(name);
         symlink(fs::canonicalize(&node.bin).unwrap(), &bin).unwrap();
         for fix in [&[][..], &["--fix", "--yes"]] {
-            let (exit, report) = super::fixture::doctor_of(&node, &bin, fix);
-            assert_eq!(
-                (exit, codes(&report)),
-                (1, vec![code]),
-                "{name}: {report:#}"
-            );
+            let (exit_status, report) = super::fixture::doctor_with_bin(&node, &bin, fix);
+            assert_eq!(exit_status, exit_code::ERROR, "{name}: {report:#}");
+            assert_eq!(finding_codes(&report), vec![code], "{name}: {report:#}");
             assert_eq!(report["findings"][0]["can_fix"], false, "{report:#}");
         }
     }

@@ -1,4 +1,7 @@
-//! A server outlives the login or the unit that started it. Like systemd, these tests end all processes of its control group.
+//! The server of a plugin in Go outlives the login session or the systemd unit that started it.
+//!
+//! systemd ends a session or a unit by killing all processes of its control group, so the server
+//! must move to Kong's group. These tests create control groups and kill them in the same way.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,20 +16,20 @@ use kctl_tests::{plugins, skip, until};
 use procfs::process::Process;
 use serde_json::Value;
 
-use super::{KEEPER, NEWEST, files, guarded, only_server};
+use super::{KEEPER, NEWEST_KONG, files, start_guarded_cluster, wait_for_single_server};
 
-/// A new control group in each hierarchy that systemd would use, of version 1 and 2.
+/// A simulated systemd unit: a new control group in each hierarchy (v1 and v2) that systemd uses.
 struct Unit(Vec<PathBuf>);
 
 impl Unit {
     fn create() -> Option<Self> {
         let name = format!("kctl-test-{}", uuid::Uuid::now_v7());
         let mounts = Process::myself().unwrap().mountinfo().unwrap().into_iter();
-        let tracking = mounts.filter(|mount| {
+        let hierarchies = mounts.filter(|mount| {
             mount.fs_type == "cgroup2"
                 || mount.super_options.get("name") == Some(&Some("systemd".into()))
         });
-        let groups = tracking.map(|mount| mount.mount_point.join(&name));
+        let groups = hierarchies.map(|mount| mount.mount_point.join(&name));
         let unit = Self(
             groups
                 .filter(|group| fs::create_dir(group).is_ok())
@@ -39,28 +42,30 @@ impl Unit {
         Some(unit)
     }
 
-    fn lists(&self) -> impl Iterator<Item = PathBuf> {
+    /// The files that list the unit's processes. Writing a pid there moves the process in.
+    fn procs_files(&self) -> impl Iterator<Item = PathBuf> {
         self.0.iter().map(|group| group.join("cgroup.procs"))
     }
 
     fn add(&self, pid: &Value) {
-        self.lists()
-            .for_each(|list| fs::write(list, pid.to_string()).unwrap());
+        for procs_file in self.procs_files() {
+            fs::write(procs_file, pid.to_string()).unwrap();
+        }
     }
 
     fn pids(&self) -> Vec<String> {
         let text: String = self
-            .lists()
-            .map(|list| fs::read_to_string(list).unwrap())
+            .procs_files()
+            .map(|procs_file| fs::read_to_string(procs_file).unwrap())
             .collect();
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a command in the unit, behind the words of `wrapper`.
+    /// Runs a command in the unit. `wrapper` is a command to run it under, such as `unshare`, or empty.
     fn run(&self, wrapper: &str, command: &Command) -> KctlOutput {
         let enter: String = self
-            .lists()
-            .map(|list| format!("echo $$ > {}; ", list.display()))
+            .procs_files()
+            .map(|procs_file| format!("echo $$ > {}; ", procs_file.display()))
             .collect();
         let mut shell = Command::new("sh");
         shell.args(["-ec", &format!("{enter} exec {wrapper} \"$@\""), "sh"]);
@@ -88,7 +93,7 @@ impl Unit {
     fn stop(&self) {
         until("an empty unit", || {
             let pids = self.pids();
-            let _some_have_ended = Command::new("kill").arg("-KILL").args(&pids).output();
+            let _ = Command::new("kill").arg("-KILL").args(&pids).output();
             pids.is_empty().then_some(())
         });
     }
@@ -106,39 +111,42 @@ impl Drop for Unit {
 /// A Kong in a unit, and a login beside it.
 struct Machine {
     kong: LoneKong,
-    service: Unit,
+    kong_unit: Unit,
     login: Unit,
 }
 
 impl Machine {
     fn start() -> Option<Self> {
-        let service = go::can_build().then(Unit::create)??;
+        if !go::can_build() {
+            return None;
+        }
+        let kong_unit = Unit::create()?;
         let kong = LoneKong::start();
         stop_kong(&kong.node);
-        service.start_kong(&kong.node);
+        kong_unit.start_kong(&kong.node);
         Some(Self {
             kong,
-            service,
+            kong_unit,
             login: Unit::create()?,
         })
     }
 
     /// Installs the plugin from the login, and guards the route with it.
-    fn guard(&self, wrapper: &str) {
+    fn install_and_guard(&self, wrapper: &str) {
         self.install(wrapper, &go::build(self.kong.temp(), "1.0.0", Mode::Good));
         guard_route(&self.kong.node, NAME);
         until_guarded(std::slice::from_ref(&self.kong.node));
     }
 
     fn install(&self, wrapper: &str, source: &Path) {
-        let done = self.login.run(
+        let output = self.login.run(
             wrapper,
             &self
                 .kong
                 .command(&["plugin", "install", source.to_str().unwrap()]),
         );
-        assert!(!done.err.contains("control group"), "{done:?}");
-        done.ok();
+        assert!(!output.err.contains("control group"), "{output:?}");
+        output.ok();
     }
 
     #[track_caller]
@@ -154,12 +162,12 @@ fn the_server_outlives_the_login_of_a_local_command() {
     let Some(machine) = Machine::start() else {
         return;
     };
-    machine.guard("");
+    machine.install_and_guard("");
     machine.assert_outlives_login();
 
     // While Kong is down, a command such as `kong migrations` runs the query in the login.
     stop_kong(&machine.kong.node);
-    machine.service.stop();
+    machine.kong_unit.stop();
     let keeper = files(&machine.kong.directory())
         .into_iter()
         .find(|file| file.ends_with(KEEPER))
@@ -168,7 +176,7 @@ fn the_server_outlives_the_login_of_a_local_command() {
         .login
         .run("", Command::new(keeper).arg("query"))
         .ok();
-    machine.service.start_kong(&machine.kong.node);
+    machine.kong_unit.start_kong(&machine.kong.node);
     machine.assert_outlives_login();
 }
 
@@ -177,18 +185,20 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
     let Some(machine) = Machine::start() else {
         return;
     };
-    // The caller has a view of its own, in which it cannot write the lists of Kong's unit.
+
+    // The caller gets a mount namespace in which it cannot move processes into Kong's unit.
     let script = machine.kong.temp().join("restricted");
     let mounts: String = machine
-        .service
-        .lists()
-        .map(|list| format!("mount -o bind,ro {0} {0}\n", list.display()))
+        .kong_unit
+        .procs_files()
+        .map(|procs_file| format!("mount -o bind,ro {0} {0}\n", procs_file.display()))
         .collect();
     fs::write(&script, format!("{mounts}exec \"$@\"\n")).unwrap();
     let restricted = format!("unshare --mount sh -e {}", script.display());
-    machine.guard(&restricted);
+    machine.install_and_guard(&restricted);
     machine.assert_outlives_login();
 
+    // If the server is in the login's group all the same, `status` warns.
     machine
         .login
         .add(&processes(machine.kong.directory(), NAME)[0].into());
@@ -197,6 +207,7 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
         .run(&restricted, &machine.kong.command(&["status"]));
     assert!(status.out.contains("PLUGIN_SERVER_MAY_END"), "{status:?}");
 
+    // The next reload starts a new server in the right group.
     machine.install(
         &restricted,
         &plugins::good(machine.kong.temp(), "hello", "1.0.0"),
@@ -206,29 +217,29 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
 
 #[test]
 fn the_server_outlives_the_unit_of_the_agent() {
-    let Some((service, agent)) = Unit::create().zip(Unit::create()) else {
+    let Some((kong_unit, agent_unit)) = Unit::create().zip(Unit::create()) else {
         return;
     };
-    let Some((cluster, nodes)) = guarded(1, NEWEST) else {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &nodes[0];
     stop_kong(node);
-    service.start_kong(node);
-    agent.add(&node["agent_pid"]);
+    kong_unit.start_kong(node);
+    agent_unit.add(&node["agent_pid"]);
     cluster
         .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
         .ok();
 
     // The agent also starts the successor of a killed keeper.
-    let (_, keeper) = only_server(node);
+    let keeper = wait_for_single_server(node).keeper;
     kill(&keeper.into());
-    let running = until("another keeper in Kong's unit", || {
-        let (server, keeper) = only_server(node);
-        let pid = keeper.to_string();
-        (service.pids().contains(&pid) && !agent.pids().contains(&pid)).then_some((server, keeper))
+    let pids_before = until("another keeper in Kong's unit", || {
+        let pids = wait_for_single_server(node);
+        let keeper = pids.keeper.to_string();
+        (kong_unit.pids().contains(&keeper) && !agent_unit.pids().contains(&keeper)).then_some(pids)
     });
-    agent.stop();
-    assert_eq!(only_server(node), running);
+    agent_unit.stop();
+    assert_eq!(wait_for_single_server(node), pids_before);
     assert_eq!(answers(node), RIGHT);
 }

@@ -1,4 +1,5 @@
-//! Releases that do not start or that panic, and processes and files that others end or change.
+//! Failures of plugins in Go: releases that do not start or that panic, killed servers and keepers
+//! (the processes that restart servers), and deleted files.
 
 use std::fs;
 
@@ -7,111 +8,121 @@ use kctl_tests::process::{kill, until_ended};
 use kctl_tests::shapes::{kong, stop_kong, text};
 use kctl_tests::until;
 
-use super::{KEEPER, NEWEST, conf, files, guarded, install, lua_dir, only_server};
+use super::{
+    KEEPER, NEWEST_KONG, ServerPids, conf, files, install, lua_dir, start_guarded_cluster,
+    wait_for_single_server,
+};
+use crate::fixtures::output::wait_for_status;
 
 #[test]
 fn a_release_that_cannot_start_fails_before_any_reload() {
-    let Some((cluster, nodes)) = guarded(2, "3.4.2") else {
+    let Some((cluster, nodes)) = start_guarded_cluster(2, "3.4.2") else {
         return;
     };
     let state = || {
         Vec::from_iter(
             nodes
                 .iter()
-                .map(|node| (cluster.hups(node), conf(node), only_server(node))),
+                .map(|node| (cluster.hups(node), conf(node), wait_for_single_server(node))),
         )
     };
     let before = state();
 
-    let wrong = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_answers(&nodes, || {
         install(&cluster, "2.0.0", Mode::NoStart)
             .fails_with("does not start: it exited with code 1: ");
     });
-    assert_eq!((wrong, state()), ([].into(), before));
+    assert_eq!(affected_nodes, [].into());
+    assert_eq!(state(), before);
 }
 
 #[test]
 fn a_release_that_panics_reaches_one_node_and_is_rolled_back() {
-    let Some((cluster, nodes)) = guarded(3, NEWEST) else {
+    let Some((cluster, nodes)) = start_guarded_cluster(3, NEWEST_KONG) else {
         return;
     };
 
     for (version, mode) in [("2.0.0", Mode::Panic), ("3.0.0", Mode::PanicSome)] {
-        let wrong = wrong_answers(&nodes, || {
-            let failed = install(&cluster, version, mode);
-            let words = ["PLUGIN_SERVER_DOWN", "panic: ", "(at main.go:"];
-            assert!(failed.code != 0, "{failed:?}");
-            assert!(
-                words.iter().all(|word| failed.err.contains(word)),
-                "{failed:?}"
-            );
+        let affected_nodes = wrong_answers(&nodes, || {
+            let output = install(&cluster, version, mode);
+            let expected_parts = ["PLUGIN_SERVER_DOWN", "panic: ", "(at main.go:"];
+            assert_ne!(output.code, 0, "{output:?}");
+            for part in expected_parts {
+                assert!(output.err.contains(part), "{part}: {output:?}");
+            }
         });
-        assert_eq!(wrong.len(), 1, "{wrong:?}");
+
+        // Only the clients of one node were affected.
+        assert_eq!(affected_nodes.len(), 1, "{affected_nodes:?}");
         assert_eq!(cluster.loaded_on(NAME), vec![Some("1.0.0".to_owned()); 3]);
-        assert!(nodes.iter().all(|node| answers(node) == RIGHT));
+        for node in &nodes {
+            assert_eq!(answers(node), RIGHT);
+        }
     }
 }
 
 #[test]
 fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
-    let Some((cluster, nodes)) = guarded(1, NEWEST) else {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &nodes[0];
-    let (server, keeper) = only_server(node);
+    let ServerPids { server, keeper } = wait_for_single_server(node);
 
-    let wrong = wrong_answers(&nodes, || {
+    // A new keeper takes the running server over from a killed one.
+    let affected_nodes = wrong_answers(&nodes, || {
         kill(&keeper.into());
         until("another keeper", || {
-            Some(only_server(node)).filter(|(_, now)| *now != keeper)
+            (wait_for_single_server(node).keeper != keeper).then_some(())
         });
-        // It opens the log once it has found the server.
+
+        // The keeper opens the log once it has found the server.
         until("the takeover", || {
-            let mut open = fs::read_dir(format!("/proc/{}/fd", only_server(node).1))
-                .ok()?
-                .flatten();
-            open.find(|file| {
+            let mut open_files =
+                fs::read_dir(format!("/proc/{}/fd", wait_for_single_server(node).keeper))
+                    .ok()?
+                    .flatten();
+            open_files.find(|file| {
                 file.path()
                     .read_link()
                     .is_ok_and(|path| path.ends_with("output.log"))
             })
         });
     });
-    assert_eq!((wrong, only_server(node).0), ([].into(), server));
+    assert_eq!(affected_nodes, [].into());
+    assert_eq!(wait_for_single_server(node).server, server);
 
     // An exit shows in the status, with the release.
     kill(&server.into());
-    until("the exit", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("my-auth 1.0.0 crashes: its server ")
-            .then_some(())
-    });
+    wait_for_status(&cluster, "my-auth 1.0.0 crashes: its server ");
     until_guarded(&nodes);
 
-    let (server, _) = only_server(node);
-    let wrong = wrong_answers(&nodes, || {
+    // The server does not need the agent.
+    let server = wait_for_single_server(node).server;
+    let affected_nodes = wrong_answers(&nodes, || {
         kill(&node["agent_pid"]);
         until_ended(&node["agent_pid"]);
         until_guarded(&nodes);
     });
-    assert_eq!(wrong, [].into());
+    assert_eq!(affected_nodes, [].into());
 
+    // Nor does the keeper, to restart it.
     kill(&server.into());
     until("another server", || {
-        Some(only_server(node)).filter(|(now, _)| *now != server)
+        (wait_for_single_server(node).server != server).then_some(())
     });
     until_guarded(&nodes);
 }
 
 #[test]
 fn after_a_reboot_without_an_agent_the_first_request_is_checked() {
-    let Some((_cluster, nodes)) = guarded(1, "3.4.2") else {
+    let Some((_cluster, nodes)) = start_guarded_cluster(1, "3.4.2") else {
         return;
     };
     let node = &nodes[0];
-    let (server, keeper) = only_server(node);
+
+    // Simulate a reboot: end every process of the node.
+    let ServerPids { server, keeper } = wait_for_single_server(node);
     kill(&node["agent_pid"]);
     stop_kong(node);
     for pid in [keeper, server].map(Into::into) {
@@ -119,7 +130,7 @@ fn after_a_reboot_without_an_agent_the_first_request_is_checked() {
         until_ended(&pid);
     }
 
-    let said = kong(
+    let kong_output = kong(
         node,
         &[
             "start",
@@ -129,37 +140,41 @@ fn after_a_reboot_without_an_agent_the_first_request_is_checked() {
             text(node, "prefix"),
         ],
     );
-    assert_eq!(answers(node), RIGHT, "{said}");
+    assert_eq!(answers(node), RIGHT, "{kong_output}");
 
-    // The server holds none of Kong's ports.
+    // The server inherited none of Kong's ports: with Kong stopped, nothing answers (status 0).
     stop_kong(node);
-    assert_eq!(
-        (answers(node), processes(lua_dir(node), KEEPER).len()),
-        ([0, 0], 1)
-    );
+    assert_eq!(answers(node), [0, 0]);
+    assert_eq!(processes(lua_dir(node), KEEPER).len(), 1);
 }
 
 #[test]
-fn deleted_settings_and_homes_are_restored_and_output_is_bounded() {
-    let Some((cluster, nodes)) = guarded(1, NEWEST) else {
+fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated() {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &nodes[0];
-    let intact = conf(node);
+    let original_conf = conf(node);
     let reloads = cluster.hups(node);
     let lines = |conf: &str| std::collections::BTreeSet::from_iter(conf.lines().map(str::to_owned));
 
-    let others = intact.lines().filter(|line| !line.contains("_socket"));
+    // The agent restores a deleted setting without a reload.
+    let remaining_lines = original_conf
+        .lines()
+        .filter(|line| !line.contains("_socket"));
     fs::write(
         text(node, "conf"),
-        others.map(|line| format!("{line}\n")).collect::<String>(),
+        remaining_lines
+            .map(|line| format!("{line}\n"))
+            .collect::<String>(),
     )
     .unwrap();
     until("the setting", || {
-        (lines(&conf(node)) == lines(&intact)).then_some(())
+        (lines(&conf(node)) == lines(&original_conf)).then_some(())
     });
     assert_eq!(cluster.hups(node), reloads);
 
+    // A log of 5 MiB is rotated, and 1 MiB of it is kept.
     let log = files(lua_dir(node))
         .into_iter()
         .find(|file| file.ends_with("output.log"))
@@ -170,23 +185,25 @@ fn deleted_settings_and_homes_are_restored_and_output_is_bounded() {
         (size(log.clone()) < 1 << 20 && size(log.with_extension("log.1")) == 1 << 20).then_some(())
     });
 
-    // The server does not depend on the links of a link directory.
-    let server = only_server(node);
-    files(&lua_dir(node).join("gen"))
-        .iter()
-        .for_each(|link| fs::remove_file(link).unwrap());
+    // The server survives the loss of the links in the link directory. When the unused `gen/0`
+    // disappears, the agent has cleaned up since.
+    let pids = wait_for_single_server(node);
+    for link in &files(&lua_dir(node).join("gen")) {
+        fs::remove_file(link).unwrap();
+    }
     fs::create_dir(lua_dir(node).join("gen/0")).unwrap();
     until("a collection", || {
         (!lua_dir(node).join("gen/0").exists()).then_some(())
     });
-    assert_eq!((only_server(node), answers(node)), (server, RIGHT));
+    assert_eq!(wait_for_single_server(node), pids);
+    assert_eq!(answers(node), RIGHT);
 
-    let (server, _) = server;
+    // If the server's own directory disappears, a new server starts.
     until("the home to go", || {
         fs::rename(lua_dir(node).join("run"), cluster.temp().join("gone")).ok()
     });
     until("another server", || {
-        Some(only_server(node)).filter(|(now, _)| *now != server)
+        (wait_for_single_server(node).server != pids.server).then_some(())
     });
     until_guarded(&nodes);
 }

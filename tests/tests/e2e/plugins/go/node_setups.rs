@@ -1,4 +1,5 @@
-//! Plugins in Go on nodes of other shapes: set up by hand, in a container, and without a cluster.
+//! Plugins in Go on other kinds of nodes: with a plugin server that was set up by hand, in a
+//! container, and without a cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,10 +16,12 @@ use kctl_tests::until;
 use serde_json::Value;
 
 use super::{
-    NEWEST, assert_no_trace, assert_nothing_runs, cluster, conf, guarded, install, only_server,
+    NEWEST_KONG, assert_no_trace, assert_nothing_runs, conf, install, start_cluster,
+    start_guarded_cluster, wait_for_single_server,
 };
+use crate::fixtures::output::{assert_contains, wait_for_status};
 
-fn variables(pid: u32) -> String {
+fn read_environment(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/environ")).unwrap()
 }
 
@@ -50,16 +53,10 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
     );
     guard_route(node, NAME);
     until_guarded(std::slice::from_ref(node));
-    until("the plugin to be found", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("EXTERNAL PLUGINS")
-            .then_some(())
-    });
+    wait_for_status(cluster, "EXTERNAL PLUGINS");
 }
 
-fn replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
+fn install_with_replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
     let program = go::build(cluster.temp(), version, mode);
     cluster.kctl(&[
         "plugin",
@@ -72,11 +69,12 @@ fn replace(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
 
 #[test]
 fn replace_takes_over_a_server_that_kong_ran() {
-    let Some(cluster) = cluster(1, "3.4.2") else {
+    let Some(cluster) = start_cluster(1, "3.4.2") else {
         return;
     };
     let nodes = cluster.nodes();
     let node = &nodes[0];
+
     // Kong ends its own server with the first worker, so a second one could lose it in the middle of a request.
     let one_worker = ("nginx_main_worker_processes", "1");
     reshape(
@@ -91,19 +89,19 @@ fn replace_takes_over_a_server_that_kong_ran() {
     set_up_by_hand(&cluster, node);
 
     install(&cluster, "1.0.0", Mode::Good).fails_with("add --replace");
-    let wrong = wrong_answers(&nodes, || {
-        let done = replace(&cluster, "1.0.0", Mode::Good);
-        assert!(done.code == 0, "{done:?}");
+    let affected_nodes = wrong_answers(&nodes, || {
+        let output = install_with_replace(&cluster, "1.0.0", Mode::Good);
+        assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            done.err.contains("ends with the first old worker"),
-            "{done:?}"
+            output.err.contains("ends with the first old worker"),
+            "{output:?}"
         );
     });
-    assert_eq!(
-        (wrong, cluster.loaded(node, NAME)),
-        ([].into(), Some("1.0.0".into()))
-    );
-    assert!(variables(only_server(node).0).contains("AUTH_REALM=inner"));
+    assert_eq!(affected_nodes, [].into());
+    assert_eq!(cluster.loaded(node, NAME), Some("1.0.0".into()));
+
+    // kctl's server gets the variable that Kong gave to its own.
+    assert!(read_environment(wait_for_single_server(node).server).contains("AUTH_REALM=inner"));
     until("the former server to end", || {
         processes(cluster.temp().join("go-0.9.0-"), NAME)
             .is_empty()
@@ -111,21 +109,21 @@ fn replace_takes_over_a_server_that_kong_ran() {
     });
 
     cluster.remove(NAME).ok();
-    let sorted =
+    let line_set =
         |conf: &str| std::collections::BTreeSet::from_iter(conf.lines().map(str::to_owned));
-    assert_eq!(sorted(&conf(node)), sorted(&original));
+    assert_eq!(line_set(&conf(node)), line_set(&original));
     assert_no_trace(node, &conf(node));
 }
 
 #[test]
-fn a_takeover_that_fails_gives_the_plugin_back() {
-    let Some(cluster) = cluster(1, NEWEST) else {
+fn a_failed_takeover_restores_the_server_that_kong_ran() {
+    let Some(cluster) = start_cluster(1, NEWEST_KONG) else {
         return;
     };
     let nodes = cluster.nodes();
     let node = &nodes[0];
     set_up_by_hand(&cluster, node);
-    let by_hand = conf(node);
+    let original_conf = conf(node);
 
     for (version, mode) in [
         ("2.0.0", Mode::NoStart),
@@ -133,17 +131,17 @@ fn a_takeover_that_fails_gives_the_plugin_back() {
         ("4.0.0", Mode::PanicSome),
     ] {
         wrong_answers(&nodes, || {
-            replace(&cluster, version, mode).fails_with("PLUGIN_SERVER_DOWN")
+            install_with_replace(&cluster, version, mode).fails_with("PLUGIN_SERVER_DOWN")
         });
         until_guarded(&nodes);
-        assert_eq!(conf(node), by_hand);
+        assert_eq!(conf(node), original_conf);
         assert_eq!(cluster.newest_operation()["phase"], "Failed");
     }
 }
 
 #[test]
 fn a_plugin_of_another_kind_of_server_is_not_replaced() {
-    let Some(cluster) = cluster(1, NEWEST) else {
+    let Some(cluster) = start_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &cluster.nodes()[0];
@@ -157,64 +155,60 @@ fn a_plugin_of_another_kind_of_server_is_not_replaced() {
             ("pluginserver_py_query_cmd", &query),
         ],
     );
-    until("the plugin to be found", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("EXTERNAL PLUGINS")
-            .then_some(())
-    });
+    wait_for_status(&cluster, "EXTERNAL PLUGINS");
 
     let before = conf(node);
-    replace(&cluster, "1.0.0", Mode::Good).fails_with("the plugin server `py` has my-auth too");
+    install_with_replace(&cluster, "1.0.0", Mode::Good)
+        .fails_with("the plugin server `py` has my-auth too");
     assert_eq!(conf(node), before);
 }
 
 #[test]
-fn a_pod_checks_its_first_request_also_from_the_fallback() {
-    let Some((cluster, _)) = guarded(1, NEWEST) else {
+fn a_pod_runs_the_plugin_from_its_first_request_also_with_fallback_files() {
+    let Some((cluster, _)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let mut pod = Pod::new(&cluster, "pod");
     pod.set("KONG_NGINX_MAIN_ENV", "AUTH_REALM");
     pod.set("AUTH_REALM", "outer");
     pod.set("OTHER_SECRET", "hidden");
+
+    // Starts the pod, and checks that already its first answers are right. Status 0 is no answer.
     let start = |pod: &Pod| {
         let container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
-        assert_eq!(
-            until("an answer", || Some(answers(&pod.node))
-                .filter(|all| all[0] != 0)),
-            RIGHT
-        );
+        let statuses = until("an answer", || {
+            let statuses = answers(&pod.node);
+            (statuses[0] != 0).then_some(statuses)
+        });
+        assert_eq!(statuses, RIGHT);
         container
     };
 
+    // The server gets only the variables that nginx is configured to pass on.
     let mut container = start(&pod);
     pod.until_up(&cluster);
-    let seen = variables(processes(&pod.home, NAME)[0]);
-    assert!(seen.contains("AUTH_REALM=outer"), "{seen}");
-    assert!(!seen.contains("hidden"), "{seen}");
-    assert!(!seen.contains("KCTL_"), "{seen}");
-    let wrong = wrong_answers(std::slice::from_ref(&pod.node), || {
+    let environment = read_environment(processes(&pod.home, NAME)[0]);
+    assert!(environment.contains("AUTH_REALM=outer"), "{environment}");
+    assert!(!environment.contains("hidden"), "{environment}");
+    assert!(!environment.contains("KCTL_"), "{environment}");
+
+    let affected_nodes = wrong_answers(std::slice::from_ref(&pod.node), || {
         drop(install(&cluster, "1.1.0", Mode::Good).ok())
     });
-    assert_eq!(wrong, [].into());
+    assert_eq!(affected_nodes, [].into());
     container.stop("QUIT");
     assert_nothing_runs(&pod.home);
     start(&pod).stop("QUIT");
 
-    let mut fresh = Pod::new(&cluster, "fresh");
-    let fallback = fresh.path("fallback");
+    // A new pod starts from exported files while the only member is down.
+    let mut new_pod = Pod::new(&cluster, "fresh");
+    let fallback = new_pod.path("fallback");
     cluster
         .kctl(&["plugin", "export", "--installed", "--to", &fallback])
         .ok();
-    fresh.set("KCTL_FALLBACK_DIR", &fallback);
+    new_pod.set("KCTL_FALLBACK_DIR", &fallback);
     stop(&cluster.members()[0]["pid"]);
-    assert!(
-        start(&fresh)
-            .said()
-            .contains("my-auth 1.1.0, without a spec")
-    );
+    assert_contains(&start(&new_pod).said(), "my-auth 1.1.0, without a spec");
 }
 
 #[test]
@@ -230,15 +224,13 @@ fn local_commands_leave_a_server_that_runs_without_them() {
     guard_route(&kong.node, NAME);
     until_guarded(&nodes);
 
-    let wrong = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_answers(&nodes, || {
         kong.install(&go::build(kong.temp(), "1.1.0", Mode::Good))
             .ok();
         kong.kctl(&["plugin", "undo", NAME, "--yes"]).ok();
     });
-    assert_eq!(
-        (wrong, kong.loaded(NAME)),
-        ([].into(), Some("1.0.0".into()))
-    );
+    assert_eq!(affected_nodes, [].into());
+    assert_eq!(kong.loaded(NAME), Some("1.0.0".into()));
     assert_eq!(processes(kong.directory(), NAME).len(), 1);
 
     kong.kctl(&["plugin", "remove", NAME, "--yes"]).ok();

@@ -1,4 +1,8 @@
-//! The workers of each reload have a server of their own, which ends after the last of them.
+//! The workers of each reload get their own server of a plugin in Go, which ends after the last of
+//! them (I23).
+//!
+//! Kong refers to a plugin's configurations by number, and a reload can change the numbers. On a
+//! shared server, old workers would overwrite the configurations of new ones.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -15,7 +19,8 @@ use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{NEWEST, conf, guarded, install, lua_dir, only_server};
+use super::{NEWEST_KONG, conf, install, lua_dir, start_guarded_cluster, wait_for_single_server};
+use crate::fixtures::output::assert_contains;
 
 /// A request whose head is not complete yet. It keeps its worker over a reload, and reaches the plugin only at its end.
 struct SlowRequest(TcpStream);
@@ -48,30 +53,34 @@ impl SlowRequest {
     }
 }
 
-/// Checks that the workers after `reload` do without the server of those before it, and that the latter keep theirs.
-/// Returns the former server.
-fn assert_renews(node: &Value, dir: &Path, reload: impl FnOnce()) -> Value {
-    let [former] = until("one server", || {
-        <[u32; 1]>::try_from(processes(dir, NAME)).ok()
-    })
-    .map(Value::from);
-    let slow = SlowRequest::without_key(node);
+/// Checks that `reload` gives the new workers a new server, while the old workers keep the former
+/// one. Returns the pid of the former server.
+fn assert_reload_gets_new_server(node: &Value, dir: &Path, reload: impl FnOnce()) -> Value {
+    let former_server = until("one server", || match processes(dir, NAME)[..] {
+        [pid] => Some(Value::from(pid)),
+        _ => None,
+    });
+    let pending = SlowRequest::without_key(node);
 
     reload();
     assert!(
         processes(dir, NAME).len() > 1,
         "old and new workers share a server"
     );
-    hold(&former);
-    let without_former = answers(node);
-    signal(&former, "CONT");
-    assert_eq!(without_former, RIGHT);
-    assert_eq!(slow.finish(), 401);
-    former
+
+    // New workers answer while the former server is frozen.
+    hold(&former_server);
+    let statuses = answers(node);
+    signal(&former_server, "CONT");
+    assert_eq!(statuses, RIGHT);
+
+    // The old worker still reaches its server, which rejects the request.
+    assert_eq!(pending.finish(), 401);
+    former_server
 }
 
-/// As [`guarded`], without a cluster.
-fn guarded_alone() -> Option<LoneKong> {
+/// As [`start_guarded_cluster`], without a cluster.
+fn start_guarded_lone_kong() -> Option<LoneKong> {
     let kong = go::can_build().then(LoneKong::start)?;
     kong.install(&go::build(kong.temp(), "1.0.0", Mode::Good))
         .ok();
@@ -103,26 +112,29 @@ fn fix_with_doctor(cluster: &Cluster, node: &Value) {
 
 #[test]
 fn every_kind_of_reload_gets_its_own_server() {
-    let Some((cluster, nodes)) = guarded(1, NEWEST) else {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &nodes[0];
     let root = cluster.temp();
-    let renews = |reload: &dyn Fn()| until_ended(&assert_renews(node, lua_dir(node), reload));
+    let assert_replaces_server = |reload: &dyn Fn()| {
+        until_ended(&assert_reload_gets_new_server(node, lua_dir(node), reload))
+    };
 
-    renews(&|| drop(cluster.install(&plugins::good(root, "hello", "1.0.0")).ok()));
-    renews(&|| drop(cluster.install(&plugins::good(root, "hello", "2.0.0")).ok()));
+    assert_replaces_server(&|| drop(cluster.install(&plugins::good(root, "hello", "1.0.0")).ok()));
+    assert_replaces_server(&|| drop(cluster.install(&plugins::good(root, "hello", "2.0.0")).ok()));
     // A scratch Kong has no database, so this release fails only after the reload, and is rolled back.
     let code = "function Handler:init_worker() assert(kong.configuration.database == 'off') end";
     let broken = plugins::with_code(root, "hello", "3.0.0", code);
-    renews(&|| {
+    assert_replaces_server(&|| {
         cluster
             .install_unjudged(&broken)
             .fails_with("INIT_WORKER_FAILED")
     });
-    renews(&|| fix_with_doctor(&cluster, node));
+    assert_replaces_server(&|| fix_with_doctor(&cluster, node));
+
     // The former release returns while its former workers still run.
-    renews(&|| {
+    assert_replaces_server(&|| {
         install(&cluster, "1.1.0", Mode::Good).ok();
         cluster
             .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
@@ -132,10 +144,11 @@ fn every_kind_of_reload_gets_its_own_server() {
 
 #[test]
 fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
-    let Some((cluster, nodes)) = guarded(1, "3.4.2") else {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, "3.4.2") else {
         return;
     };
     let node = &nodes[0];
+
     // On a busy machine, three changes take longer than nginx waits for the head of a request.
     reshape(
         node,
@@ -144,23 +157,25 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
             ("nginx_main_worker_processes", "1"),
         ],
     );
-    let mut known = Vec::new();
+
+    // Keep three worker sets alive, each with an open request.
+    let mut known_servers = Vec::new();
     let [oldest, middle, newest] = ["1.0.0", "2.0.0", "3.0.0"].map(|version| {
         let server = processes(lua_dir(node), NAME)
             .into_iter()
-            .find(|pid| !known.contains(pid))
+            .find(|pid| !known_servers.contains(pid))
             .unwrap();
-        known.push(server);
-        let slow = SlowRequest::without_key(node);
+        known_servers.push(server);
+        let pending = SlowRequest::without_key(node);
         cluster
             .install(&plugins::good(cluster.temp(), "hello", version))
             .ok();
-        (Value::from(server), slow)
+        (Value::from(server), pending)
     });
 
-    for (server, slow) in [middle, oldest, newest] {
+    for (server, pending) in [middle, oldest, newest] {
         assert_eq!(state(&server), State::Running);
-        assert_eq!(slow.finish(), 401);
+        assert_eq!(pending.finish(), 401);
         until_ended(&server);
     }
     assert_eq!(answers(node), RIGHT);
@@ -168,45 +183,54 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
 
 #[test]
 fn a_later_local_command_ends_the_server_of_old_workers() {
-    let Some(kong) = guarded_alone() else { return };
-    let former = assert_renews(&kong.node, &kong.directory(), || {
+    let Some(kong) = start_guarded_lone_kong() else {
+        return;
+    };
+    let former_server = assert_reload_gets_new_server(&kong.node, &kong.directory(), || {
         kong.install(&plugins::good(kong.temp(), "hello", "1.0.0"))
             .ok();
     });
     until("the former server to end", || {
         kong.kctl(&["status"]).ok();
-        (state(&former) == State::Ended).then_some(())
+        (state(&former_server) == State::Ended).then_some(())
     });
     assert_eq!(answers(&kong.node), RIGHT);
 }
 
 #[test]
 fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
-    let Some(kong) = guarded_alone() else { return };
-    let hello = |version| kong.install(&plugins::good(kong.temp(), "hello", version));
-    hello("1.0.0").ok();
-    hello("2.0.0").ok();
-    // The first variable ends a program in Go at its start, and the second ends the stand-in's server.
-    let fatal = "[kong.server_env.my-auth]\nGOMEMLIMIT = 'bad'\nLD_TRACE_LOADED_OBJECTS = '1'\n";
-    let config = kong.directory().join("local.toml");
-    let intact = fs::read_to_string(&config).unwrap();
-    fs::write(&config, format!("{intact}{fatal}")).unwrap();
+    let Some(kong) = start_guarded_lone_kong() else {
+        return;
+    };
+    let install_hello = |version| kong.install(&plugins::good(kong.temp(), "hello", version));
+    install_hello("1.0.0").ok();
+    install_hello("2.0.0").ok();
 
+    // The first variable ends a program in Go at its start, and the second ends the stand-in's server.
+    let fatal_variables =
+        "[kong.server_env.my-auth]\nGOMEMLIMIT = 'bad'\nLD_TRACE_LOADED_OBJECTS = '1'\n";
+    let config = kong.directory().join("local.toml");
+    let original_config = fs::read_to_string(&config).unwrap();
+    fs::write(&config, format!("{original_config}{fatal_variables}")).unwrap();
+
+    // An upgrade fails before the reload.
     let reloads = kong.cluster.hups(&kong.node);
-    hello("3.0.0").fails_with("each reload needs a new server");
+    install_hello("3.0.0").fails_with("each reload needs a new server");
     assert_eq!(kong.cluster.hups(&kong.node), reloads);
 
-    let undone = kong.kctl(&["plugin", "undo", "hello", "--yes"]);
+    // An undo shares the former server instead, and warns about it.
+    let output = kong.kctl(&["plugin", "undo", "hello", "--yes"]);
     assert!(
-        undone.err.contains("another route's configuration"),
-        "{undone:?}"
+        output.err.contains("another route's configuration"),
+        "{output:?}"
     );
     assert_eq!(kong.loaded("hello").as_deref(), Some("1.0.0"));
     assert_eq!(answers(&kong.node), RIGHT);
-    assert!(kong.kctl(&["status"]).out.contains("PLUGIN_SERVER_SHARED"));
+    assert_contains(&kong.kctl(&["status"]).out, "PLUGIN_SERVER_SHARED");
 
-    fs::write(&config, intact).unwrap();
-    hello("4.0.0").ok();
+    // The next reload with a new server clears the warning.
+    fs::write(&config, original_config).unwrap();
+    install_hello("4.0.0").ok();
     assert!(!kong.kctl(&["status"]).out.contains("PLUGIN_SERVER_SHARED"));
 }
 
@@ -214,13 +238,14 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
 #[test]
 fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
     const ROUTES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let Some((cluster, nodes)) = guarded(1, NEWEST) else {
+    let Some((cluster, nodes)) = start_guarded_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &nodes[0];
+
     // Kong numbers configurations in the order of their ids. Each route has its name as its key.
-    let add_route = |name: &str, place: usize| {
-        let id = format!("00000000-0000-4000-8000-{place:012}");
+    let add_route = |name: &str, position: usize| {
+        let id = format!("00000000-0000-4000-8000-{position:012}");
         let plugins = format!("routes/{name}/plugins");
         for (path, body) in [
             (
@@ -236,20 +261,21 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
                 json!({"name": "request-termination", "config": {"status_code": 200}}),
             ),
         ] {
-            let (status, said) = request(
+            let (status, answer) = request(
                 Method::POST,
                 &format!("{}/{path}", text(node, "admin")),
                 Some(body),
             )
             .unwrap();
-            assert_eq!(status, 201, "{said}");
+            assert_eq!(status, 201, "{answer}");
         }
     };
-    let with_own_keys = || ROUTES.map(|route| SlowRequest::begin(node, route, route));
-    ROUTES
-        .into_iter()
-        .zip(1..)
-        .for_each(|(route, place)| add_route(route, place));
+    let begin_valid_requests = || ROUTES.map(|route| SlowRequest::begin(node, route, route));
+
+    for (index, route) in ROUTES.into_iter().enumerate() {
+        add_route(route, index + 1);
+    }
+
     // The old worker does not learn of the next route, which shifts the numbers of the new one.
     reshape(
         node,
@@ -258,21 +284,23 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
             ("worker_state_update_frequency", "3600"),
         ],
     );
-    let (former, _) = only_server(node);
-    let slow = with_own_keys();
+    let former_server = wait_for_single_server(node).server;
+    let pending = begin_valid_requests();
     add_route("z", 0);
 
     cluster
         .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
         .ok();
+
+    // The new worker answers correctly, both before and after the old one has used its numbers.
     assert_eq!(
-        with_own_keys().map(SlowRequest::finish),
+        begin_valid_requests().map(SlowRequest::finish),
         [200; ROUTES.len()]
     );
-    assert_eq!(slow.map(SlowRequest::finish), [200; ROUTES.len()]);
+    assert_eq!(pending.map(SlowRequest::finish), [200; ROUTES.len()]);
     assert_eq!(
-        with_own_keys().map(SlowRequest::finish),
+        begin_valid_requests().map(SlowRequest::finish),
         [200; ROUTES.len()]
     );
-    until_ended(&former.into());
+    until_ended(&former_server.into());
 }

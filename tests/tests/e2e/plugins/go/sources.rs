@@ -1,4 +1,5 @@
-//! What the command line makes of executables, and how they travel through the cluster.
+//! Executables as the source of a plugin: which ones kctl accepts, and how the cluster signs,
+//! stores and transfers them.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -12,35 +13,46 @@ use kctl_tests::shapes::text;
 use kctl_tests::until;
 use serde_json::Value;
 
-use super::{NEWEST, cluster, conf, install};
+use super::{NEWEST_KONG, conf, install, start_cluster};
+use crate::fixtures::output::assert_contains;
+
+/// Where an ELF header names the architecture, and two values of that field.
+const ELF_MACHINE_OFFSET: u64 = 18;
+const EM_X86_64: u8 = 0x3e;
+const EM_AARCH64: u8 = 0xb7;
+
+/// The largest executable that kctl accepts.
+const MAX_EXECUTABLE_BYTES: u64 = 128 << 20;
 
 fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// Makes an executable claim the architecture that this machine does not have.
-fn make_foreign(executable: &Path) {
+fn change_architecture(executable: &Path) {
     let machine = if Architecture::own() == Some(Architecture::Amd64) {
-        0xb7
+        EM_AARCH64
     } else {
-        0x3e
+        EM_X86_64
     };
     File::options()
         .write(true)
         .open(executable)
         .unwrap()
-        .write_all_at(&[machine], 18)
+        .write_all_at(&[machine], ELF_MACHINE_OFFSET)
         .unwrap();
 }
 
 #[test]
-fn sources_and_missing_architectures_change_nothing() {
-    let Some(cluster) = cluster(1, NEWEST) else {
+fn go_sources_and_executables_of_another_architecture_are_rejected() {
+    let Some(cluster) = start_cluster(1, NEWEST_KONG) else {
         return;
     };
     let node = &cluster.nodes()[0];
     let sources = cluster.temp().join(NAME);
     let original = conf(node);
+
+    // Neither Go sources nor an arbitrary program are a plugin.
     fs::create_dir(&sources).unwrap();
     fs::write(sources.join("main.go"), "package main").unwrap();
     cluster
@@ -50,39 +62,42 @@ fn sources_and_missing_architectures_change_nothing() {
         .install(Path::new("/bin/true"))
         .fails_with("with -dump prints what is not JSON");
 
-    let own = go::build(cluster.temp(), "1.0.0", Mode::Rootless);
-    let foreign = sources.join("my-auth-linux-arm64");
-    fs::copy(&own, &foreign).unwrap();
-    make_foreign(&foreign);
-    cluster.install(&foreign).fails_with("cannot run its -dump");
+    let native_executable = go::build(cluster.temp(), "1.0.0", Mode::Rootless);
+    let foreign_executable = sources.join("my-auth-linux-arm64");
+    fs::copy(&native_executable, &foreign_executable).unwrap();
+    change_architecture(&foreign_executable);
+    cluster
+        .install(&foreign_executable)
+        .fails_with("cannot run its -dump");
 
-    // With its description, the command needs to run nothing, and the leader finds that no node could.
-    let described = r#"{"Plugins": [{"Name": "my-auth", "Version": "1.0.0", "Priority": 1, "Schema": {"name": "my-auth",
+    // With a saved dump, kctl need not run the executable. The leader then finds that no node can.
+    let dump = r#"{"Plugins": [{"Name": "my-auth", "Version": "1.0.0", "Priority": 1, "Schema": {"name": "my-auth",
         "fields": [{"config": {"type": "record", "fields": [{"other": {"type": "string"}}]}}]}}]}"#;
-    fs::write(sources.join(DUMP), described).unwrap();
+    fs::write(sources.join(DUMP), dump).unwrap();
     cluster.install(&sources).fails_with(&format!(
         "node {} needs an executable for",
         text(node, "id")
     ));
-    fs::copy(&own, sources.join(NAME)).unwrap();
+    fs::copy(&native_executable, sources.join(NAME)).unwrap();
     cluster
         .install(&sources)
         .fails_with("differs from the kctl-dump.json");
-    assert_eq!((cluster.hups(node), conf(node)), (0, original));
+    assert_eq!(cluster.hups(node), 0);
+    assert_eq!(conf(node), original);
 
     // No failure has used up the version.
     fs::remove_file(sources.join(DUMP)).unwrap();
-    let installed = cluster.install(&sources);
-    assert!(installed.code == 0, "{installed:?}");
-    assert!(installed.err.contains("for amd64, arm64"), "{installed:?}");
+    let output = cluster.install(&sources);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.contains("for amd64, arm64"), "{output:?}");
 }
 
 #[test]
 fn a_signed_release_is_the_same_after_a_pull_and_a_backup() {
-    let Some(cluster) = cluster(1, NEWEST) else {
+    let Some(cluster) = start_cluster(1, NEWEST_KONG) else {
         return;
     };
-    let [key, pulled, backup] =
+    let [key, pulled_file, backup] =
         ["key", "pulled.tar.gz", "backup"].map(|name| cluster.temp().join(name));
     let program = go::build(cluster.temp(), "1.0.0", Mode::Good);
     cluster
@@ -110,26 +125,27 @@ fn a_signed_release_is_the_same_after_a_pull_and_a_backup() {
     cluster.install(&program).ok();
 
     cluster
-        .kctl(&["plugin", "pull", NAME, "--file", path(&pulled)])
+        .kctl(&["plugin", "pull", NAME, "--file", path(&pulled_file)])
         .ok();
-    assert!(
-        cluster
-            .kctl(&["plugin", "diff", NAME, path(&pulled)])
-            .ok()
-            .contains("no differences")
+    assert_contains(
+        &cluster
+            .kctl(&["plugin", "diff", NAME, path(&pulled_file)])
+            .ok(),
+        "no differences",
     );
+
     let newer = go::build(cluster.temp(), "1.1.0", Mode::Good);
     let diff = cluster.kctl(&["plugin", "diff", NAME, path(&newer)]).ok();
     assert!(diff.contains("Binary files"), "{diff}");
     assert!(diff.contains("no schema field differs"), "{diff}");
 
     cluster.remove(NAME).ok();
-    cluster.install(&pulled).ok();
+    cluster.install(&pulled_file).ok();
     cluster.kctl(&["cluster", "backup", path(&backup)]).ok();
 }
 
 /// The most memory that a process has had, in MiB.
-fn peak(pid: &Value) -> u64 {
+fn peak_memory_mib(pid: &Value) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
         .lines()
@@ -152,16 +168,16 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
     let pids: Vec<Value> = members
         .chain([cluster.nodes()[0]["agent_pid"].clone()])
         .collect();
-    let before: Vec<u64> = pids.iter().map(peak).collect();
+    let before: Vec<u64> = pids.iter().map(peak_memory_mib).collect();
 
-    // The last line stays last.
+    // Pad the executable to the limit. The stand-in's server reads its last line, so repeat that.
     let program = go::build(cluster.temp(), "2.0.0", Mode::Good);
     let bytes = fs::read(&program).unwrap();
     let mut file = File::options().append(true).open(&program).unwrap();
-    file.set_len((128 << 20) - 64).unwrap();
+    file.set_len(MAX_EXECUTABLE_BYTES - 64).unwrap();
     file.write_all(&bytes[bytes.len() - 64..]).unwrap();
     cluster.install(&program).ok();
-    let has_both = |member: &Value| {
+    let has_both_artifacts = |member: &Value| {
         let files = fs::read_dir(Path::new(text(member, "data_dir")).join("artifacts"))
             .unwrap()
             .flatten();
@@ -171,18 +187,24 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
             == 2
     };
     until("every member to have it", || {
-        cluster.members().iter().all(has_both).then_some(())
+        cluster
+            .members()
+            .iter()
+            .all(has_both_artifacts)
+            .then_some(())
     });
     cluster
         .kctl(&["cluster", "backup", path(&cluster.temp().join("backup"))])
         .ok();
 
-    let grown: Vec<u64> = pids
+    let growth_mib: Vec<u64> = pids
         .iter()
         .zip(before)
-        .map(|(pid, before)| peak(pid).saturating_sub(before))
+        .map(|(pid, before)| peak_memory_mib(pid).saturating_sub(before))
         .collect();
-    assert!(grown.iter().all(|mib| *mib < 32), "{grown:?}");
+    assert!(growth_mib.iter().all(|mib| *mib < 32), "{growth_mib:?}");
+
+    // One more byte exceeds the limit.
     file.write_all(b"\n").unwrap();
     cluster.install(&program).fails_with("ARCHIVE_TOO_LARGE");
 }

@@ -1,4 +1,7 @@
-//! `--as` and `--priority`.
+//! A second instance of a plugin, under another name (`--as`) and priority (`--priority`).
+//!
+//! kctl rewrites the plugin's Lua sources, so that the copy requires its own modules. It rejects a
+//! plugin for which that is impossible.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,8 +16,10 @@ use super::{run, run_json, write};
 const HANDLER: &str = "return { PRIORITY = 800, VERSION = '1.0.0' }";
 const FIELDS: &str = "fields = { { config = { type = 'record', fields = {} } } }";
 
-/// Packs my-x as x-edge. `files` are the plugin's, or beside it if they begin with a slash. A handler that does not
-/// mention PRIORITY is continued with [`HANDLER`]. Returns the paths and texts of the release.
+/// Writes the plugin `my-x` and packs it as `x-edge`. Returns `PATH: TEXT` for each packed file.
+///
+/// `files` add to a minimal plugin, or replace its files. A path that begins with a slash is a
+/// module outside the plugin. A handler without a PRIORITY gets [`HANDLER`] appended.
 fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
     let schema = format!("return {{ name = 'my-x', {FIELDS} }}");
     for (path, text) in [
@@ -25,7 +30,7 @@ fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
     .iter()
     .chain(files)
     {
-        let end = if *path == "handler.lua" && !text.contains("PRIORITY") {
+        let suffix = if *path == "handler.lua" && !text.contains("PRIORITY") {
             HANDLER
         } else {
             ""
@@ -36,96 +41,150 @@ fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
         write(
             &dir.join("source"),
             &path,
-            &format!("{}\n{end}", text.replace("FIELDS", FIELDS)),
+            &format!("{}\n{suffix}", text.replace("FIELDS", FIELDS)),
         );
     }
 
-    let words = "plugin pack source --as x-edge --priority -950 --no-lint --file x.rock".split(' ');
-    let packed = KctlOutput::from(
+    let args = "plugin pack source --as x-edge --priority -950 --no-lint --file x.rock".split(' ');
+    let output = KctlOutput::from(
         Command::new(kctl_binary())
-            .args(words)
+            .args(args)
             .current_dir(dir)
             .output()
             .unwrap(),
     );
-    if packed.code != 0 {
-        return Err(packed);
+    if output.code != 0 {
+        return Err(output);
     }
+
     let options = LoadOptions {
         ignore_rockspec: true,
         ..LoadOptions::default()
     };
     let package = load(&dir.join("x.rock"), &options, &NoEvaluator).unwrap();
-    assert_eq!(
-        (package.plugin.as_str(), package.version.as_str()),
-        ("x-edge", "1.0.0")
-    );
+    assert_eq!(package.plugin.as_str(), "x-edge");
+    assert_eq!(package.version.as_str(), "1.0.0");
     Ok(package
         .placed()
         .map(|(path, bytes)| format!("{path}: {}\n", String::from_utf8_lossy(bytes)))
         .collect())
 }
 
-#[test]
-fn module_names_follow_in_the_shapes_that_plugins_have() {
-    type Shape<'a> = (&'a [(&'a str, &'a str)], &'a [&'a str]);
-    let shapes: &[Shape<'_>] = &[
-        (
-            &[(
-                "handler.lua",
-                "\u{feff}local a = require 'kong.plugins.my-x.util' local b = require[[kong/plugins/my-x/util]]
-                 pcall(require, 'kong.plugins.my-x2.util') local word = 'my-x' -- kong.plugins.my-x.util",
-            )],
-            &["'kong.plugins.x-edge.util'", "[[kong/plugins/x-edge/util]]", ".my-x2.", "word = 'my-x'", "name = 'x-edge'"],
-        ),
-        (
-            &[
-                ("handler.lua", "local name = ({...})[1]:match('^kong%.plugins%.([^%.]+)') require('kong.plugins.' .. name .. '.util')"),
-                ("schema.lua", "local name = ({...})[1]:match('^kong%.plugins%.([^%.]+)') return { name = name, FIELDS }"),
-            ],
-            &["schema.lua: local name ="],
-        ),
-        (
-            &[
-                ("handler.lua", "#!/bin/lua\nlocal id = 'my-x' local function later(s) return require(('kong.plugins.%s.%s'):format(id, s)) end"),
-                ("schema.lua", "local PLUGIN_NAME = 'my-x' return { name = PLUGIN_NAME, FIELDS }"),
-            ],
-            &["id = 'x-edge'", "PLUGIN_NAME = 'x-edge'"],
-        ),
-        (
-            &[
-                ("handler.lua", "local c = require 'kong.plugins.my-x.util' local base = 'kong.plugins.' .. c.id
-                  local function try(module) return pcall(require, module) end assert(try(base .. '.util')) try('cjson')"),
-                ("util.lua", "local M = {} M.id = 'my-x' return M"),
-                ("schema.lua", "return { name = ('MY_X'):lower(), FIELDS }"),
-            ],
-            &["M.id = 'x-edge'", "schema.name = \"x-edge\""],
-        ),
-        (&[("handler.lua", "local H = { VERSION = '1.0.0' } H.PRIORITY = tonumber(os.getenv('P')) or 8 * 100 return H -- end")], &[]),
-        (&[("handler.lua", "local H = require('kong.plugins.base_plugin'):extend() H.PRIORITY = 1 H.VERSION = '1.0.0' return H")], &[]),
-        (&[("handler.lua", "local PLUGIN_NAME = 'my-x' local d = ngx.shared[PLUGIN_NAME]")], &["PLUGIN_NAME = 'my-x'"]),
-        (&[("daos.lua", "return {} -- none"), ("api.lua", "return {}")], &[]),
-        (
-            &[
-                ("handler.lua", "local outer = 'acme.outer' require(outer) require 'acme.free'"),
-                ("/acme/outer.lua", "return require 'acme.inner'"),
-                ("/acme/inner.lua", "return require 'kong.plugins.my-x.util'"),
-                ("/acme/free.lua", "return function(name) return require(name) end"),
-            ],
-            &["\nacme/free.lua:", "x-edge/_modules/acme/outer.lua: return require 'kong.plugins.x-edge._modules.acme.inner'"],
-        ),
-    ];
-    for (files, expected) in shapes {
-        let release = pack(tempfile::tempdir().unwrap().path(), files).unwrap();
-        for part in expected.iter().chain(&["handler.PRIORITY = -950"]) {
-            assert!(release.contains(part), "{part}: {release}");
-        }
+/// Checks that the copy of a plugin with `files` has the new priority, and each `expected` text.
+#[track_caller]
+fn assert_rewritten(files: &[(&str, &str)], expected: &[&str]) {
+    let release = pack(tempfile::tempdir().unwrap().path(), files).unwrap();
+    assert!(release.contains("handler.PRIORITY = -950"), "{release}");
+    for part in expected {
+        assert!(release.contains(part), "{part}: {release}");
     }
 }
 
 #[test]
-fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
-    let lost = "handler.lua:2 requires a module by a name that kctl cannot follow";
+fn literal_module_names_are_rewritten_and_similar_strings_are_not() {
+    let handler = "\u{feff}local a = require 'kong.plugins.my-x.util' \
+        local b = require[[kong/plugins/my-x/util]]
+        pcall(require, 'kong.plugins.my-x2.util') local word = 'my-x' -- kong.plugins.my-x.util";
+    assert_rewritten(
+        &[("handler.lua", handler)],
+        &[
+            "'kong.plugins.x-edge.util'",
+            "[[kong/plugins/x-edge/util]]",
+            ".my-x2.",
+            "word = 'my-x'",
+            "name = 'x-edge'",
+        ],
+    );
+}
+
+#[test]
+fn a_name_that_is_derived_from_the_module_path_needs_no_rewrite() {
+    let derive_name = "local name = ({...})[1]:match('^kong%.plugins%.([^%.]+)')";
+    let handler = format!("{derive_name} require('kong.plugins.' .. name .. '.util')");
+    let schema = format!("{derive_name} return {{ name = name, FIELDS }}");
+    assert_rewritten(
+        &[("handler.lua", &handler), ("schema.lua", &schema)],
+        &["schema.lua: local name ="],
+    );
+}
+
+#[test]
+fn a_name_in_a_local_variable_is_rewritten() {
+    let handler = "#!/bin/lua\nlocal id = 'my-x' \
+        local function later(s) return require(('kong.plugins.%s.%s'):format(id, s)) end";
+    let schema = "local PLUGIN_NAME = 'my-x' return { name = PLUGIN_NAME, FIELDS }";
+    assert_rewritten(
+        &[("handler.lua", handler), ("schema.lua", schema)],
+        &["id = 'x-edge'", "PLUGIN_NAME = 'x-edge'"],
+    );
+}
+
+#[test]
+fn a_name_in_another_module_and_a_computed_schema_name_are_rewritten() {
+    let handler = "local c = require 'kong.plugins.my-x.util' local base = 'kong.plugins.' .. c.id
+        local function try(module) return pcall(require, module) end \
+        assert(try(base .. '.util')) try('cjson')";
+    assert_rewritten(
+        &[
+            ("handler.lua", handler),
+            ("util.lua", "local M = {} M.id = 'my-x' return M"),
+            ("schema.lua", "return { name = ('MY_X'):lower(), FIELDS }"),
+        ],
+        &["M.id = 'x-edge'", "schema.name = \"x-edge\""],
+    );
+}
+
+#[test]
+fn the_priority_is_replaced_however_the_handler_sets_it() {
+    let computed_priority = "local H = { VERSION = '1.0.0' } \
+        H.PRIORITY = tonumber(os.getenv('P')) or 8 * 100 return H -- end";
+    assert_rewritten(&[("handler.lua", computed_priority)], &[]);
+
+    let subclass = "local H = require('kong.plugins.base_plugin'):extend() \
+        H.PRIORITY = 1 H.VERSION = '1.0.0' return H";
+    assert_rewritten(&[("handler.lua", subclass)], &[]);
+}
+
+#[test]
+fn the_name_of_a_shared_dictionary_is_kept() {
+    let handler = "local PLUGIN_NAME = 'my-x' local d = ngx.shared[PLUGIN_NAME]";
+    assert_rewritten(&[("handler.lua", handler)], &["PLUGIN_NAME = 'my-x'"]);
+}
+
+#[test]
+fn empty_daos_and_api_modules_do_not_prevent_a_copy() {
+    assert_rewritten(
+        &[("daos.lua", "return {} -- none"), ("api.lua", "return {}")],
+        &[],
+    );
+}
+
+#[test]
+fn only_libraries_that_require_the_plugin_move_into_the_copy() {
+    assert_rewritten(
+        &[
+            (
+                "handler.lua",
+                "local outer = 'acme.outer' require(outer) require 'acme.free'",
+            ),
+            ("/acme/outer.lua", "return require 'acme.inner'"),
+            ("/acme/inner.lua", "return require 'kong.plugins.my-x.util'"),
+            (
+                "/acme/free.lua",
+                "return function(name) return require(name) end",
+            ),
+        ],
+        &[
+            "\nacme/free.lua:",
+            "x-edge/_modules/acme/outer.lua: \
+             return require 'kong.plugins.x-edge._modules.acme.inner'",
+        ],
+    );
+}
+
+#[test]
+fn a_plugin_that_cannot_be_copied_is_rejected_with_the_reason() {
+    let dynamic_require = "handler.lua:2 requires a module by a name that kctl cannot follow";
     for (path, text, reason) in [
         (
             "daos.lua",
@@ -141,22 +200,22 @@ fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
         (
             "handler.lua",
             "\nlocal function access(conf) require(conf.module) end",
-            lost,
+            dynamic_require,
         ),
         (
             "handler.lua",
             "local n = 'my-x'\nlocal function f(_, n) require('kong.plugins.' .. n .. '.util') end",
-            lost,
+            dynamic_require,
         ),
         (
             "handler.lua",
             "\nrequire(table.concat({ 'kong', 'plugins', 'my-x', 'util' }, '.'))",
-            lost,
+            dynamic_require,
         ),
         (
             "handler.lua",
             "\nlocal function f() require('kong.plugins.my' .. '-x.util') end",
-            lost,
+            dynamic_require,
         ),
         (
             "handler.lua",
@@ -181,11 +240,11 @@ fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
         ("schema.lua", "error('no')", "cannot load the result"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let refused = pack(dir.path(), &[(path, text)]).unwrap_err();
-        assert!(refused.err.contains(reason), "{text}: {refused:?}");
+        let output = pack(dir.path(), &[(path, text)]).unwrap_err();
+        assert!(output.err.contains(reason), "{text}: {output:?}");
         assert!(
-            refused.err.contains("INSTANCE_UNSUPPORTED"),
-            "{text}: {refused:?}"
+            output.err.contains("INSTANCE_UNSUPPORTED"),
+            "{text}: {output:?}"
         );
         assert!(!dir.path().join("x.rock").exists());
     }
@@ -194,12 +253,14 @@ fn what_cannot_exist_twice_or_be_followed_is_refused_with_the_reason() {
 #[test]
 fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately() {
     let cluster = Cluster::start(1, 1);
-    let run = |words: &str| run(&cluster, words);
-    let order_is = |expected: &str| {
+    let run = |args: &str| run(&cluster, args);
+    let wait_for_order = |expected: &str| {
         until(expected, || {
             header(&cluster.nodes()[0], "/r", "x-order").filter(|order| order == expected)
         });
     };
+
+    // Each instance appends its name to the header `x-order`.
     for version in ["1.0.0", "2.0.0"] {
         let handler = format!(
             "local PLUGIN_NAME = 'x'\nlocal Handler = {{ PRIORITY = 801, VERSION = '{version}' }}
@@ -228,31 +289,32 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     run("plugin install x-1.0.0 --as x-edge --priority 950 --all-nodes").ok();
     use_on_route(&cluster, "x");
     attach(&cluster, "x-edge");
-    order_is("x-edge;x;");
+    wait_for_order("x-edge;x;");
     run("plugin install y-3.0.0 --as x --all-nodes").fails_with("INSTANCE_NAME_TAKEN");
     run("plugin diff x-edge x-1.0.0").fails_with("add --as x-edge");
     run("plugin diff x-edge x-1.0.0 --as x-edge --exit-code").ok();
 
     // An upgrade keeps the priority, and another priority needs no other version of the sources.
-    let upgraded = run("plugin install x-2.0.0 --as x-edge --all-nodes");
-    assert!(upgraded.code == 0, "{upgraded:?}");
-    assert!(upgraded.err.contains("priority   950"), "{upgraded:?}");
-    order_is("x-edge;x;");
+    let output = run("plugin install x-2.0.0 --as x-edge --all-nodes");
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.contains("priority   950"), "{output:?}");
+    wait_for_order("x-edge;x;");
     run("plugin install x-2.0.0 --as x-edge --priority 700 --all-nodes").ok();
     assert_eq!(
         run_json(&cluster, "plugin get x-edge")["version"],
         "2.0.0+priority.700"
     );
-    order_is("x;x-edge;");
+
+    wait_for_order("x;x-edge;");
     run("plugin pack x-2.0.0 --as x-edge --as-version 3 --file plain.rock").ok();
-    let plain = run("plugin install plain.rock --all-nodes --dry-run");
+    let output = run("plugin install plain.rock --all-nodes --dry-run");
     assert!(
-        plain.err.contains("was installed with --priority 700"),
-        "{plain:?}"
+        output.err.contains("was installed with --priority 700"),
+        "{output:?}"
     );
 
     cluster.remove("x").ok();
-    order_is("x-edge;");
+    wait_for_order("x-edge;");
     cluster.remove("x-edge").ok();
     assert!(cluster.files(&cluster.nodes()[0], "x-edge").is_empty());
 }

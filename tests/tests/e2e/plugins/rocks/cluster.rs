@@ -5,7 +5,8 @@ use kctl_tests::rocks::TestRock;
 use kctl_tests::until;
 use serde_json::json;
 
-use super::{chain, refused};
+use super::{assert_fails_with, guard_with_libraries};
+use crate::fixtures::output::assert_contains;
 
 /// Runs a command line in the cluster's temporary directory.
 pub fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {
@@ -18,7 +19,8 @@ pub fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {
         .into()
 }
 
-fn until_answers(cluster: &Cluster, plugin: &str, expected: &str) {
+/// Waits until every node sends this header of the plugin: `VERSION with LIBRARY_VERSION`.
+fn wait_for_version_header(cluster: &Cluster, plugin: &str, expected: &str) {
     let name = format!("x-{plugin}");
     until(&format!("{name} is {expected}"), || {
         cluster
@@ -33,17 +35,21 @@ fn until_answers(cluster: &Cluster, plugin: &str, expected: &str) {
 fn a_plugin_is_installed_by_name_and_kept_current() {
     let cluster = Cluster::start(1, 2);
     let server = cluster.temp().join("server");
-    chain().iter().for_each(|rock| drop(rock.publish(&server)));
+    for rock in &guard_with_libraries() {
+        rock.publish(&server);
+    }
     let install = "plugin install kong-plugin-guard 1.0.0 --all-nodes --rocks-server server";
 
+    // A dry run writes no lock. The install shows the checksums before it uploads anything.
     kctl(&cluster, &format!("{install} --lock my.lock --dry-run")).ok();
     assert!(!cluster.temp().join("my.lock").exists());
     let first = kctl(&cluster, &format!("{install} --lock my.lock"));
-    assert!(first.code == 0, "{first:?}");
+    assert_eq!(first.code, 0, "{first:?}");
     assert!(
         first.err.find("SHA-256").unwrap() < first.err.find("uploaded").unwrap(),
         "{first:?}"
     );
+
     for (path, body) in [
         (
             "services",
@@ -58,11 +64,11 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
             201
         );
     }
-    until_answers(&cluster, "guard", "1.0.0-1 with 2.1-1");
-    assert!(
-        kctl(&cluster, "plugin outdated")
-            .ok()
-            .contains("no plugin has a newer version")
+
+    wait_for_version_header(&cluster, "guard", "1.0.0-1 with 2.1-1");
+    assert_contains(
+        &kctl(&cluster, "plugin outdated").ok(),
+        "no plugin has a newer version",
     );
 
     // A newer dependency changes neither the same install nor what another plugin gets.
@@ -79,61 +85,58 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
         &cluster,
         "plugin install kong-plugin-audit --all-nodes --rocks-server server",
     );
-    refused(
+    assert_fails_with(
         &newest,
         &[
             "DEPENDENCY_CONFLICT",
             "middle.lua differs from that of guard 1.0.0",
         ],
     );
+
     let file = "_format_version: '3.0'\n_kctl: {plugins: [{name: audit, version: '1.0'}]}\nplugins: [{name: audit}]\n";
     std::fs::write(cluster.temp().join("kong.yaml"), file).unwrap();
-    refused(
+    assert_fails_with(
         &kctl(&cluster, "apply -f kong.yaml --yes"),
         &["names no source"],
     );
     kctl(&cluster, "apply -f kong.yaml --yes --rocks-server server").ok();
-    until_answers(&cluster, "audit", "1.0-1 with 2.1-1");
+    wait_for_version_header(&cluster, "audit", "1.0-1 with 2.1-1");
     kctl(&cluster, "diff -f kong.yaml --exit-code").ok();
 
-    // Both remember the server of the install.
+    // `outdated` and `upgrade` remember the server of the install.
     TestRock::plugin("guard", "1.1.0-1", &["middle"], Some("middle")).publish(&server);
     assert_eq!(
         kctl(&cluster, "plugin outdated -o name").ok(),
         "plugin/audit\nplugin/guard\n"
     );
+
     kctl(&cluster, "plugin upgrade guard --lock my.lock").ok();
-    until_answers(&cluster, "guard", "1.1.0-1 with 2.1-1");
-    assert!(
-        std::fs::read_to_string(cluster.temp().join("my.lock"))
-            .unwrap()
-            .contains("1.1.0-1")
+    wait_for_version_header(&cluster, "guard", "1.1.0-1 with 2.1-1");
+    assert_contains(
+        &std::fs::read_to_string(cluster.temp().join("my.lock")).unwrap(),
+        "1.1.0-1",
     );
-    assert!(
-        kctl(&cluster, "plugin upgrade kong-plugin-guard")
-            .ok()
-            .contains("up to date")
+    assert_contains(
+        &kctl(&cluster, "plugin upgrade kong-plugin-guard").ok(),
+        "up to date",
     );
-    refused(
+    assert_fails_with(
         &kctl(&cluster, "plugin upgrade guard@1.0.0"),
         &["DOWNGRADE"],
     );
-    refused(
+    assert_fails_with(
         &kctl(&cluster, "plugin upgrade other"),
         &["PLUGIN_NOT_INSTALLED"],
     );
 
     // An instance keeps its name and priority.
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
-    let upgraded = kctl(&cluster, "plugin upgrade edge");
-    assert!(
-        upgraded.out.contains("edge 1.1.0 is loaded"),
-        "{upgraded:?}"
-    );
-    assert!(upgraded.err.contains("priority   950"), "{upgraded:?}");
+    let output = kctl(&cluster, "plugin upgrade edge");
+    assert!(output.out.contains("edge 1.1.0 is loaded"), "{output:?}");
+    assert!(output.err.contains("priority   950"), "{output:?}");
 
     std::fs::remove_dir_all(&server).unwrap();
-    refused(
+    assert_fails_with(
         &kctl(&cluster, "plugin outdated"),
         &["not checked guard", "DOWNLOAD_FAILED"],
     );
@@ -143,7 +146,10 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
 fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     let cluster = Cluster::start(1, 2);
     let server = cluster.temp().join("server");
-    chain().iter().for_each(|rock| drop(rock.publish(&server)));
+    for rock in &guard_with_libraries() {
+        rock.publish(&server);
+    }
+
     TestRock::plugin(
         "audit",
         "1.0-1",
@@ -159,23 +165,18 @@ fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     std::fs::remove_dir_all(&server).unwrap();
 
     kctl(&cluster, "plugin install x.tar --node kong-1").ok();
-    let modules = |plugin| {
+    let module_count = |plugin| {
         cluster.json(&["plugin", "get", plugin])["modules"]
             .as_array()
             .unwrap()
             .len()
     };
-    assert_eq!((modules("audit"), modules("guard")), (1, 2));
+    assert_eq!(module_count("audit"), 1);
+    assert_eq!(module_count("guard"), 2);
 
     TestRock::plugin("audit", "1.1-1", &["kong-plugin-guard >= 1"], None).publish(&server);
     kctl(&cluster, "plugin upgrade audit").ok();
     assert_eq!(cluster.json(&["plugin", "get", "audit"])["version"], "1.1");
-    assert_eq!(
-        cluster
-            .loaded_on("audit")
-            .iter()
-            .map(Option::is_some)
-            .collect::<Vec<_>>(),
-        [true, false]
-    );
+    let versions = cluster.loaded_on("audit");
+    assert!(matches!(versions[..], [Some(_), None]), "{versions:?}");
 }

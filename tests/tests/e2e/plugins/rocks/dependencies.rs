@@ -1,13 +1,14 @@
-//! Which dependencies a release gets, and what kctl says if there is no choice.
+//! Which dependencies a release gets, and how kctl explains that no choice of versions fits.
 
 use kctl_package::rock::source_rock;
 use kctl_tests::rocks::{TestRock, publish, write_files};
 
-use super::{CHAIN, Home, chain, refused};
+use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
+use crate::fixtures::output::assert_contains;
 
 #[test]
-fn the_solver_goes_back_and_a_conflict_names_both_chains() {
-    let home = Home::with(&[
+fn the_solver_backtracks_and_a_conflict_names_both_chains() {
+    let home = Home::with_rocks(&[
         TestRock::plugin("guard", "1.0-1", &["left", "right"], None),
         TestRock::plugin("guard", "2.0-1", &["left >= 2", "right"], None),
         TestRock::library("left", "1-1", &["shared < 2"]),
@@ -19,11 +20,11 @@ fn the_solver_goes_back_and_a_conflict_names_both_chains() {
     ]);
 
     assert_eq!(
-        home.packed("kong-plugin-guard 1.0"),
+        home.packed_versions("kong-plugin-guard 1.0"),
         "1.0, left 1-1, right 1-1, shared 1.5-1"
     );
-    refused(
-        &home.plugin("pack kong-plugin-guard"),
+    assert_fails_with(
+        &home.kctl_plugin("pack kong-plugin-guard"),
         &[
             "DEPENDENCY_CONFLICT",
             "kong-plugin-guard 2.0-1 → left 2-1 needs shared >= 2",
@@ -33,8 +34,8 @@ fn the_solver_goes_back_and_a_conflict_names_both_chains() {
 }
 
 #[test]
-fn what_kong_ships_is_checked_and_never_packed() {
-    let home = Home::with(&[
+fn libraries_that_kong_ships_are_checked_but_never_packed() {
+    let home = Home::with_rocks(&[
         TestRock::plugin(
             "oidc",
             "1.0-1",
@@ -45,43 +46,47 @@ fn what_kong_ships_is_checked_and_never_packed() {
         TestRock::library("lua-resty-session", "3.10-1", &[]),
     ]);
 
-    let words = [
+    let expected_parts = [
         "→ openidc 1.7-1 needs lua-resty-session <= 3.10, but Kong 3.9 has lua-resty-session 4.0.5",
     ];
-    refused(&home.plugin("pack kong-plugin-oidc"), &words);
+    assert_fails_with(&home.kctl_plugin("pack kong-plugin-oidc"), &expected_parts);
     assert_eq!(
-        home.packed("kong-plugin-oidc --kong 3.1"),
+        home.packed_versions("kong-plugin-oidc --kong 3.1"),
         "1.0, openidc 1.7-1"
     );
 
+    // With a newer library on the server, each Kong gets the version that fits it.
     TestRock::library("openidc", "1.8-1", &["lua-resty-session >= 4"])
         .publish(&home.path("server"));
-    assert_eq!(home.packed("kong-plugin-oidc"), "1.0, openidc 1.8-1");
     assert_eq!(
-        home.packed("kong-plugin-oidc --kong 3.1"),
+        home.packed_versions("kong-plugin-oidc"),
+        "1.0, openidc 1.8-1"
+    );
+    assert_eq!(
+        home.packed_versions("kong-plugin-oidc --kong 3.1"),
         "1.0, openidc 1.7-1"
     );
 }
 
 #[test]
 fn a_dependency_that_cannot_be_packed_is_named() {
-    let with_files = |name, file: &str| TestRock {
+    let library_with_file = |name, file: &str| TestRock {
         files: vec![(file.into(), format!("return {name:?}").into_bytes())],
         ..TestRock::library(name, "1-1", &[])
     };
-    let home = Home::with(&[
+    let home = Home::with_rocks(&[
         TestRock::plugin("guard", "1-1", &["zlib"], None),
         TestRock::plugin("guard", "2-1", &["one", "two"], None),
         TestRock::plugin("guard", "3-1", &["kong-plugin-base"], None),
         TestRock::plugin("guard", "4-1", &["absent"], None),
         TestRock::plugin("guard", "5-1", &["one ^1.2"], None),
         TestRock::plugin("base", "1-1", &[], None),
-        with_files("zlib", "zlib.c"),
-        with_files("one", "json.lua"),
-        with_files("two", "json.lua"),
+        library_with_file("zlib", "zlib.c"),
+        library_with_file("one", "json.lua"),
+        library_with_file("two", "json.lua"),
     ]);
 
-    for (version, words) in [
+    for (version, expected_parts) in [
         (
             1,
             [
@@ -109,48 +114,59 @@ fn a_dependency_that_cannot_be_packed_is_named() {
         (4, ["ROCK_NOT_FOUND", "4-1 needs absent", "--rocks-server"]),
         (5, ["ROCKSPEC_INVALID", "kong-plugin-guard 5-1", "one ^1.2"]),
     ] {
-        refused(
-            &home.plugin(&format!("pack kong-plugin-guard {version}")),
-            &words,
+        assert_fails_with(
+            &home.kctl_plugin(&format!("pack kong-plugin-guard {version}")),
+            &expected_parts,
         );
     }
-    assert_eq!(home.packed("kong-plugin-guard 1 --provided zlib"), "1");
+    assert_eq!(
+        home.packed_versions("kong-plugin-guard 1 --provided zlib"),
+        "1"
+    );
 }
 
 #[test]
 fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
-    let home = Home::with(&chain());
-    let guard = &chain()[0];
+    let home = Home::with_rocks(&guard_with_libraries());
+    let guard = &guard_with_libraries()[0];
     write_files(
         &home.path("local"),
         &[guard.files.clone(), vec![guard.rockspec()]].concat(),
     );
-    let own = TestRock::library("middle", "2.9-1", &["bottom"]).publish(&home.path("own"));
+    let local_rock = TestRock::library("middle", "2.9-1", &["bottom"]).publish(&home.path("own"));
 
-    assert_eq!(home.packed("local"), CHAIN);
+    assert_eq!(home.packed_versions("local"), GUARD_VERSIONS);
     assert_eq!(
-        home.packed("server/kong-plugin-guard-1.0.0-1.src.rock"),
-        CHAIN
+        home.packed_versions("server/kong-plugin-guard-1.0.0-1.src.rock"),
+        GUARD_VERSIONS
     );
     assert_eq!(
-        home.packed(&format!("local {}", own.display())),
+        home.packed_versions(&format!("local {}", local_rock.display())),
         "1.0.0, bottom 0.3-1, middle 2.9-1"
     );
 
+    // Without a configured server, kctl only warns about the dependency.
     home.configure("");
-    let ran = home.plugin("pack local");
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(ran.err.contains("not packed middle"), "{ran:?}");
-    assert!(!ran.out.contains("middle.lua"), "{ran:?}");
+    let output = home.kctl_plugin("pack local");
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.contains("not packed middle"), "{output:?}");
+    assert!(!output.out.contains("middle.lua"), "{output:?}");
 }
 
 #[test]
-fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
-    let home = Home::with(&chain()[1..2]);
-    let guard = &chain()[0];
-    let (newer, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
-    let archive =
-        source_rock(&[guard.sources(), vec![(format!("sources/{newer}"), text)]].concat()).unwrap();
+fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
+    let home = Home::with_rocks(&guard_with_libraries()[1..2]);
+    let guard = &guard_with_libraries()[0];
+    // The archive inside the rock has a newer rockspec, with a dependency that does not exist.
+    let (newer_rockspec, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
+    let archive = source_rock(
+        &[
+            guard.sources(),
+            vec![(format!("sources/{newer_rockspec}"), text)],
+        ]
+        .concat(),
+    )
+    .unwrap();
     let rock = source_rock(&[guard.rockspec(), ("v1.zip".into(), archive)]).unwrap();
     publish(
         &home.path("server"),
@@ -158,7 +174,7 @@ fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
         &rock,
     );
 
-    // This one lists no modules, and has them in a directory that it names.
+    // This rockspec lists no modules, but names the directory that has them.
     let rockspec = "rockspec_format = '3.0' package = 'bottom' version = '0.3-1' source = { url = 'x', dir = 'all/bottom' }";
     let files = [
         ("bottom-0.3-1.rockspec", rockspec),
@@ -168,13 +184,13 @@ fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
     let rock = source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
     publish(&home.path("server"), "bottom-0.3-1.src.rock", &rock);
 
-    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
+    assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
 }
 
 #[test]
 fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
-    let home = Home::with(&[TestRock::plugin("guard", "1-1", &["odd"], None)]);
-    let with_build = |build: &str| {
+    let home = Home::with_rocks(&[TestRock::plugin("guard", "1-1", &["odd"], None)]);
+    let publish_with_build = |build: &str| {
         let rockspec = format!(
             "package = 'odd' version = '1-1' source = {{ url = 'x' }} build = {{ {build} }}"
         );
@@ -188,61 +204,72 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
         publish(&home.path("server"), "odd-1-1.src.rock", &rock);
     };
 
-    with_build(
+    publish_with_build(
         "type = 'none', copy_directories = { 'lua' }, install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
     );
-    assert_eq!(home.packed("kong-plugin-guard"), "1, a a, b b");
-    assert!(
-        home.plugin("pack kong-plugin-guard")
-            .err
-            .contains("left out   d.json of odd 1-1")
+    assert_eq!(home.packed_versions("kong-plugin-guard"), "1, a a, b b");
+    assert_contains(
+        &home.kctl_plugin("pack kong-plugin-guard").err,
+        "left out   d.json of odd 1-1",
     );
 
-    with_build("type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }");
-    refused(
-        &home.plugin("pack kong-plugin-guard"),
+    publish_with_build(
+        "type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }",
+    );
+    assert_fails_with(
+        &home.kctl_plugin("pack kong-plugin-guard"),
         &["odd 1-1 needs a build", "build.patches"],
     );
 }
 
 #[test]
 fn a_library_may_come_before_its_plugin() {
-    let home = Home::with(&chain());
+    let home = Home::with_rocks(&guard_with_libraries());
     for line in [
         "bottom middle kong-plugin-guard",
         "server/bottom-0.3-1.src.rock server/kong-plugin-guard-1.0.0-1.src.rock",
         "server/middle-2.1-1.src.rock bottom kong-plugin-guard",
     ] {
-        assert_eq!(home.packed(line), CHAIN, "{line}");
+        assert_eq!(home.packed_versions(line), GUARD_VERSIONS, "{line}");
     }
-    refused(
-        &home.plugin("pack bottom middle"),
+    assert_fails_with(
+        &home.kctl_plugin("pack bottom middle"),
         &["NO_PLUGIN_FOUND", "bottom-0.3-1.src.rock"],
     );
 
+    // A file named handler.lua does not make a library a plugin.
     let mut lookalike = TestRock::library("events", "1-1", &[]);
     lookalike.files[0].0 = "events/handler.lua".into();
     lookalike.publish(&home.path("server"));
-    let packed = home.packed("server/events-1-1.src.rock kong-plugin-guard");
+    let versions = home.packed_versions("server/events-1-1.src.rock kong-plugin-guard");
     assert_eq!(
-        packed,
+        versions,
         "1.0.0, bottom 0.3-1, events/handler 1-1, middle 2.1-1"
     );
 }
 
 #[test]
-fn a_development_version_counts_once_the_command_names_it() {
-    let home = Home::with(&[&chain()[..2], &[TestRock::library("bottom", "scm-1", &[])]].concat());
+fn a_development_version_is_used_only_if_the_command_names_it() {
+    let home = Home::with_rocks(
+        &[
+            &guard_with_libraries()[..2],
+            &[TestRock::library("bottom", "scm-1", &[])],
+        ]
+        .concat(),
+    );
     let expected = "1.0.0, bottom scm-1, middle 2.1-1";
 
-    refused(
-        &home.plugin("pack kong-plugin-guard"),
+    assert_fails_with(
+        &home.kctl_plugin("pack kong-plugin-guard"),
         &["ROCK_NOT_FOUND", "add bottom@scm-1"],
     );
-    assert_eq!(home.packed("kong-plugin-guard bottom@scm-1"), expected);
-    home.plugin("bundle kong-plugin-guard bottom@scm-1 --file x.tar")
+    assert_eq!(
+        home.packed_versions("kong-plugin-guard bottom@scm-1"),
+        expected
+    );
+    home.kctl_plugin("bundle kong-plugin-guard bottom@scm-1 --file x.tar")
         .ok();
-    assert_eq!(home.packed("x.tar"), expected);
+    assert_eq!(home.packed_versions("x.tar"), expected);
 }
 
 #[test]
@@ -251,7 +278,7 @@ fn listed_modules_are_packed_whatever_their_folders_are_called() {
     library
         .files
         .extend(["kit/specs/a.lua", "t/b.lua"].map(|path| (path.into(), b"return \"x\"".to_vec())));
-    let home = Home::with(&[
+    let home = Home::with_rocks(&[
         TestRock::plugin("guard", "1.0-1", &["kit"], Some("kit.specs.a")),
         library.clone(),
     ]);
@@ -262,7 +289,7 @@ fn listed_modules_are_packed_whatever_their_folders_are_called() {
     );
     let expected = "1.0, kit 1-1, kit/specs/a x, t/b x";
 
-    assert_eq!(home.packed("kong-plugin-guard ./local"), expected);
-    assert_eq!(home.packed("kong-plugin-guard"), expected);
-    assert_eq!(home.packed("packed.rock"), expected);
+    assert_eq!(home.packed_versions("kong-plugin-guard ./local"), expected);
+    assert_eq!(home.packed_versions("kong-plugin-guard"), expected);
+    assert_eq!(home.packed_versions("packed.rock"), expected);
 }

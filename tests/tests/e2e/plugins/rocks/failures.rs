@@ -1,44 +1,59 @@
-//! No failure of a private server leads to the rock of another server, and a dead mirror is skipped.
+//! What kctl does when a rocks server fails.
+//!
+//! Anyone can publish a rock with a private rock's name on a public server. So a failure of a
+//! private server must not make kctl fall back to the next one. It skips only a mirror that is down.
+//!
+//! `server.fail(suffix, response)` sends `response` for every path that ends with `suffix`.
 
 use kctl_tests::rocks::{TestRock, WebServer};
 
-use super::{CHAIN, Home, chain, refused};
+use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
 
 const PUBLIC: &str = "http://luarocks.org";
 const PACK: &str = "pack kong-plugin-guard";
 
-fn answer(status: u16, rest: &str) -> String {
+/// A raw HTTP response. `rest` has further headers, the empty line, and the body.
+fn http_response(status: u16, rest: &str) -> String {
     format!("HTTP/1.1 {status} -\r\nConnection: close\r\n{rest}")
 }
 
 /// The answers of a server that is down.
-fn outages() -> Vec<String> {
-    vec![String::new(), answer(500, "\r\n"), answer(503, "\r\n")]
+fn outage_responses() -> Vec<String> {
+    vec![
+        String::new(),
+        http_response(500, "\r\n"),
+        http_response(503, "\r\n"),
+    ]
 }
 
 /// The answers of a server that runs, but gives no file.
-fn denials() -> Vec<String> {
+fn unusable_responses() -> Vec<String> {
     let mut answers =
-        Vec::from([204, 400, 401, 403, 404, 410, 429].map(|status| answer(status, "\r\n")));
+        Vec::from([204, 400, 401, 403, 404, 410, 429].map(|status| http_response(status, "\r\n")));
     let bodies = [
         "",
         "<html>",
         "repository = { x = {",
         "{\"repository\": null}",
     ];
-    answers.extend(bodies.map(|body| answer(200, &format!("\r\n{body}"))));
-    answers.push(answer(200, "Content-Length: 99\r\n\r\nrepository = {}"));
-    answers.extend(["/login", "/loop"].map(|to| answer(302, &format!("Location: {to}\r\n\r\n"))));
+    answers.extend(bodies.map(|body| http_response(200, &format!("\r\n{body}"))));
+    answers.push(http_response(
+        200,
+        "Content-Length: 99\r\n\r\nrepository = {}",
+    ));
+    answers.extend(
+        ["/login", "/loop"].map(|to| http_response(302, &format!("Location: {to}\r\n\r\n"))),
+    );
     answers
 }
 
-/// A private server with [`chain`], and a stranger's rocks of the same names and versions in `public`.
-fn private_and_public() -> (Home, WebServer) {
-    let home = Home::with(&chain());
-    for mut rock in chain() {
-        rock.files[0]
-            .1
-            .splice(0..0, b"-- \"stranger\"\n".iter().copied());
+/// A private server with the test rocks. The directory `public` has impostors with the same names
+/// and versions.
+fn start_private_server() -> (Home, WebServer) {
+    let home = Home::with_rocks(&guard_with_libraries());
+    for mut rock in guard_with_libraries() {
+        let (_, source) = &mut rock.files[0];
+        source.splice(0..0, b"-- \"impostor\"\n".iter().copied());
         rock.publish(&home.path("public"));
     }
     std::fs::write(home.path("token"), "secret").unwrap();
@@ -46,23 +61,24 @@ fn private_and_public() -> (Home, WebServer) {
     (home, private)
 }
 
-fn with_token(home: &Home, private: &str, next: &str) {
+/// Configures two servers, with credentials for the first.
+fn configure_with_token(home: &Home, private: &str, next: &str) {
     home.configure(&format!(
         "servers = ['{private}', '{next}']\ncredentials.'{private}' = 'token'"
     ));
 }
 
 #[test]
-fn kctl_never_goes_on_from_a_server_with_credentials() {
-    let (home, private) = private_and_public();
-    with_token(&home, &private.url, "public");
+fn kctl_never_falls_back_from_a_server_with_credentials() {
+    let (home, private) = start_private_server();
+    configure_with_token(&home, &private.url, "public");
     // This also fills the cache.
-    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
+    assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
 
-    for failure in [outages(), denials()].concat() {
+    for failure in [outage_responses(), unusable_responses()].concat() {
         private.fail("", &failure);
-        refused(
-            &home.plugin(PACK),
+        assert_fails_with(
+            &home.kctl_plugin(PACK),
             &["DOWNLOAD_FAILED", &private.url, "does not go on"],
         );
         for file in [
@@ -70,24 +86,24 @@ fn kctl_never_goes_on_from_a_server_with_credentials() {
             "bottom-0.3-1.src.rock",
         ] {
             private.fail(file, &failure);
-            let ran = home.plugin(PACK);
-            assert!(ran.code != 0, "{file}, {failure:?}: {ran:?}");
+            let output = home.kctl_plugin(PACK);
+            assert_ne!(output.code, 0, "{file}, {failure:?}: {output:?}");
             assert!(
-                !ran.err.contains("resolved"),
-                "{file}, {failure:?}: {ran:?}"
+                !output.err.contains("resolved"),
+                "{file}, {failure:?}: {output:?}"
             );
         }
     }
 
-    private.fail("", &answer(404, "\r\n"));
+    private.fail("", &http_response(404, "\r\n"));
     for verb in ["lint", "bundle", "search", "versions"] {
-        refused(
-            &home.plugin(&format!("{verb} kong-plugin-guard")),
+        assert_fails_with(
+            &home.kctl_plugin(&format!("{verb} kong-plugin-guard")),
             &["DOWNLOAD_FAILED"],
         );
     }
-    refused(
-        &home.plugin("pack server/kong-plugin-guard-1.0.0-1.src.rock"),
+    assert_fails_with(
+        &home.kctl_plugin("pack server/kong-plugin-guard-1.0.0-1.src.rock"),
         &["DOWNLOAD_FAILED"],
     );
 
@@ -100,70 +116,82 @@ fn kctl_never_goes_on_from_a_server_with_credentials() {
         format!("http{closed}"),
         private.url.replace("http", "https"),
     ] {
-        with_token(&home, &url, "public");
-        refused(&home.plugin(PACK), &["DOWNLOAD_FAILED", "does not go on"]);
+        configure_with_token(&home, &url, "public");
+        assert_fails_with(
+            &home.kctl_plugin(PACK),
+            &["DOWNLOAD_FAILED", "does not go on"],
+        );
     }
+
     home.configure(&format!(
         "servers = ['http{closed}', 'public']\ncredentials.'https{closed}' = 'token'"
     ));
-    refused(&home.plugin(PACK), &["does not go on"]);
-    with_token(&home, &private.url, "public");
+    assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
+    configure_with_token(&home, &private.url, "public");
     std::fs::remove_file(home.path("token")).unwrap();
-    refused(&home.plugin(PACK), &["CONFIG_INVALID"]);
+    assert_fails_with(&home.kctl_plugin(PACK), &["CONFIG_INVALID"]);
 }
 
 #[test]
 fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
-    let (home, first) = private_and_public();
+    let (home, first_server) = start_private_server();
     TestRock::plugin("other", "1-1", &[], None).publish(&home.path("public"));
-    let servers = |rest: &str| home.configure(&format!("servers = ['{}', {rest}]", first.url));
+    let set_later_servers =
+        |rest: &str| home.configure(&format!("servers = ['{}', {rest}]", first_server.url));
 
-    for failure in outages() {
-        first.fail("", &failure);
-        servers(&format!("'server', '{PUBLIC}'"));
-        assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
-        refused(
-            &home.plugin("pack kong-plugin-other"),
+    // A server that is down is skipped for a local mirror, but not for luarocks.org.
+    for failure in outage_responses() {
+        first_server.fail("", &failure);
+        set_later_servers(&format!("'server', '{PUBLIC}'"));
+        assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
+        assert_fails_with(
+            &home.kctl_plugin("pack kong-plugin-other"),
             &["DOWNLOAD_FAILED", "does not go on to http://luarocks.org"],
         );
-        servers("'http://WWW.luarocks.org./manifests/x'");
-        refused(&home.plugin(PACK), &["does not go on"]);
+        set_later_servers("'http://WWW.luarocks.org./manifests/x'");
+        assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
     }
-    assert!(home.1.served().is_empty());
+    assert!(home.proxy.served().is_empty());
 
-    servers("'server'");
-    for failure in denials() {
-        first.fail("", &failure);
-        refused(&home.plugin(PACK), &["DOWNLOAD_FAILED", "does not go on"]);
+    // A server that answers with anything but a manifest is not skipped.
+    set_later_servers("'server'");
+    for failure in unusable_responses() {
+        first_server.fail("", &failure);
+        assert_fails_with(
+            &home.kctl_plugin(PACK),
+            &["DOWNLOAD_FAILED", "does not go on"],
+        );
     }
 
-    first.fail(".rock", &answer(404, "\r\n"));
-    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
-    servers(&format!("'{PUBLIC}'"));
-    refused(&home.plugin(PACK), &["answers 404", "does not go on"]);
-    first.recover();
-    assert_eq!(home.packed("kong-plugin-other"), "1");
+    // A rock that is listed but missing may come from a mirror, but not from luarocks.org.
+    first_server.fail(".rock", &http_response(404, "\r\n"));
+    assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
+    set_later_servers(&format!("'{PUBLIC}'"));
+    assert_fails_with(&home.kctl_plugin(PACK), &["answers 404", "does not go on"]);
+    first_server.recover();
+    assert_eq!(home.packed_versions("kong-plugin-other"), "1");
 
     // A directory that is not mounted is absent or empty.
     home.configure(&format!("servers = ['share', '{PUBLIC}']"));
-    refused(&home.plugin(PACK), &["does not go on"]);
+    assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
     home.configure("servers = ['share', 'server']");
-    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
+    assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
     std::fs::create_dir(home.path("share")).unwrap();
-    refused(&home.plugin(PACK), &["it has no manifest"]);
+    assert_fails_with(&home.kctl_plugin(PACK), &["it has no manifest"]);
 
+    // An unreadable configuration does not fall back to the default server.
     std::fs::write(
         home.path("config.toml"),
         b"# \xff\n[rocks]\nservers = ['server']",
     )
     .unwrap();
-    refused(&home.plugin(PACK), &["CONFIG_INVALID"]);
+    assert_fails_with(&home.kctl_plugin(PACK), &["CONFIG_INVALID"]);
 }
 
 #[test]
 fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
-    let (home, private) = private_and_public();
-    with_token(&home, &private.url, "public");
+    let (home, private) = start_private_server();
+    configure_with_token(&home, &private.url, "public");
     std::fs::write(
         home.path("server/manifest-5.1.json"),
         "{\"repository\": {}}",
@@ -171,66 +199,75 @@ fn a_failure_does_not_hide_the_rocks_that_a_manifest_leaves_out() {
     .unwrap();
 
     for failure in [
-        answer(503, "\r\n"),
-        answer(403, "\r\n"),
-        answer(200, "\r\n<html>"),
+        http_response(503, "\r\n"),
+        http_response(403, "\r\n"),
+        http_response(200, "\r\n<html>"),
     ] {
         for ending in ["manifest", ".rock"] {
             private.fail(ending, &failure);
-            refused(
-                &home.plugin("pack kong-plugin-guard@1.0.0-1"),
+            assert_fails_with(
+                &home.kctl_plugin("pack kong-plugin-guard@1.0.0-1"),
                 &["DOWNLOAD_FAILED", "does not go on"],
             );
         }
     }
 
     // An object store denies every file that does not exist.
-    private.fail(".rockspec", &answer(403, "\r\n"));
+    private.fail(".rockspec", &http_response(403, "\r\n"));
     TestRock::plugin("other", "1-1", &[], None).publish(&home.path("public"));
-    assert_eq!(home.packed("kong-plugin-other@1-1"), "1");
+    assert_eq!(home.packed_versions("kong-plugin-other@1-1"), "1");
 }
 
 #[test]
 fn a_server_that_fails_does_not_affect_earlier_ones() {
-    let (home, private) = private_and_public();
+    let (home, private) = start_private_server();
     home.configure(&format!(
         "servers = ['server', '{0}']\ncredentials.'{0}' = 'token'",
         private.url
     ));
-    private.fail("", &answer(401, "\r\n"));
+    private.fail("", &http_response(401, "\r\n"));
 
-    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
-    refused(
-        &home.plugin("pack other"),
+    assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
+    assert_fails_with(
+        &home.kctl_plugin("pack other"),
         &["answers 401", "[rocks.credentials]"],
     );
 }
 
 #[test]
 fn with_a_lock_any_server_may_supply_the_same_bytes() {
-    let (home, private) = private_and_public();
-    with_token(&home, &private.url, PUBLIC);
-    assert_eq!(home.packed("kong-plugin-guard --lock my.lock"), CHAIN);
+    let (home, private) = start_private_server();
+    configure_with_token(&home, &private.url, PUBLIC);
+    assert_eq!(
+        home.packed_versions("kong-plugin-guard --lock my.lock"),
+        GUARD_VERSIONS
+    );
 
-    private.fail("", &answer(401, "\r\n"));
-    refused(
-        &home.plugin("pack kong-plugin-guard --lock my.lock"),
+    private.fail("", &http_response(401, "\r\n"));
+    assert_fails_with(
+        &home.kctl_plugin("pack kong-plugin-guard --lock my.lock"),
         &["SHA256_MISMATCH"],
     );
-    chain()
-        .iter()
-        .for_each(|rock| drop(rock.publish(&home.path("public"))));
+
+    // Once the public server has the genuine rocks, they match the lock.
+    for rock in &guard_with_libraries() {
+        rock.publish(&home.path("public"));
+    }
     for failure in [
-        answer(401, "\r\n"),
-        answer(200, "\r\n"),
-        answer(302, "Location: /login\r\n\r\n"),
+        http_response(401, "\r\n"),
+        http_response(200, "\r\n"),
+        http_response(302, "Location: /login\r\n\r\n"),
     ] {
         private.fail("", &failure);
-        assert_eq!(home.packed("kong-plugin-guard --lock my.lock"), CHAIN);
+        assert_eq!(
+            home.packed_versions("kong-plugin-guard --lock my.lock"),
+            GUARD_VERSIONS
+        );
     }
-    let bundled = home
-        .plugin("bundle kong-plugin-guard --lock my.lock -o json")
+
+    let report = home
+        .kctl_plugin("bundle kong-plugin-guard --lock my.lock -o json")
         .ok();
-    assert!(bundled.contains(&private.url), "{bundled}");
-    assert!(!bundled.contains(PUBLIC), "{bundled}");
+    assert!(report.contains(&private.url), "{report}");
+    assert!(!report.contains(PUBLIC), "{report}");
 }

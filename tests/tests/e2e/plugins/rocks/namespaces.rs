@@ -1,12 +1,13 @@
-//! `USER/ROCK` is the rock below `manifests/USER` of a server.
+//! LuaRocks namespaces: `USER/ROCK` names the rock below `manifests/USER` of a server.
 
 use kctl_tests::rocks::{TestRock, WebServer};
 
-use super::{Home, refused};
+use super::{Home, assert_fails_with};
+use crate::fixtures::output::assert_contains;
 
 /// The main manifest, Alice and Bob each have a library `acl`; Alice has a fork of `guard` that needs hers.
-fn home() -> Home {
-    let home = Home::with(&[
+fn home_with_namespaces() -> Home {
+    let home = Home::with_rocks(&[
         TestRock::plugin("guard", "9-1", &[], None),
         TestRock::library("acl", "9-1", &[]),
     ]);
@@ -19,52 +20,57 @@ fn home() -> Home {
 
 #[test]
 fn the_command_line_names_the_rock_of_a_user() {
-    let home = home();
-    for words in [
+    let home = home_with_namespaces();
+    for rock_name in [
         "alice/kong-plugin-guard",
         "Alice/kong-plugin-guard 1",
         "alice/kong-plugin-guard@1-1",
     ] {
-        assert_eq!(home.packed(words), "1, acl 1-1");
+        assert_eq!(home.packed_versions(rock_name), "1, acl 1-1");
     }
-    assert_eq!(home.packed("kong-plugin-guard bob/acl"), "9, acl 2-1");
     assert_eq!(
-        home.packed("alice/kong-plugin-guard --provided alice/acl"),
+        home.packed_versions("kong-plugin-guard bob/acl"),
+        "9, acl 2-1"
+    );
+    assert_eq!(
+        home.packed_versions("alice/kong-plugin-guard --provided alice/acl"),
         "1"
     );
     assert_eq!(
-        home.plugin("versions bob/acl -o name").ok(),
+        home.kctl_plugin("versions bob/acl -o name").ok(),
         "bob/acl@2-1\n"
     );
     assert_eq!(
-        home.plugin("search alice/gua -o name").ok(),
+        home.kctl_plugin("search alice/gua -o name").ok(),
         "alice/kong-plugin-guard\n"
     );
-    for words in [
+
+    for rock_name in [
         "bob/kong-plugin-guard",
         "carol/kong-plugin-guard",
         "alice/kong-plugin-guard@9-1",
     ] {
-        refused(
-            &home.plugin(&format!("pack {words}")),
+        assert_fails_with(
+            &home.kctl_plugin(&format!("pack {rock_name}")),
             &["ROCK_NOT_FOUND", "/manifests/"],
         );
     }
 
+    // A local directory with the same path takes precedence.
     let local = kctl_tests::plugins::good(&home.path(""), "guard", "0.1.0");
     std::fs::create_dir(home.path("alice")).unwrap();
     std::fs::rename(local, home.path("alice/kong-plugin-guard")).unwrap();
-    assert_eq!(home.packed("alice/kong-plugin-guard"), "0.1.0");
+    assert_eq!(home.packed_versions("alice/kong-plugin-guard"), "0.1.0");
     home.configure("");
-    refused(
-        &home.plugin("pack alice/kong-plugin-gaurd"),
+    assert_fails_with(
+        &home.kctl_plugin("pack alice/kong-plugin-gaurd"),
         &["SOURCE_UNREADABLE"],
     );
 }
 
 #[test]
-fn a_release_has_one_rock_of_a_name_and_a_named_user_decides() {
-    let home = home();
+fn a_namespaced_dependency_wins_over_a_plain_one_and_two_namespaces_conflict() {
+    let home = home_with_namespaces();
     for rock in [
         TestRock::plugin("audit", "1-1", &["acl", "middle < 2"], None),
         TestRock::plugin("audit", "2-1", &["alice/acl", "middle >= 2"], None),
@@ -76,34 +82,42 @@ fn a_release_has_one_rock_of_a_name_and_a_named_user_decides() {
         rock.publish(&home.path("server"));
     }
 
-    assert_eq!(home.packed("kong-plugin-audit 1"), "1, acl 1-1, middle 1-1");
-    refused(
-        &home.plugin("pack kong-plugin-audit 2"),
+    assert_eq!(
+        home.packed_versions("kong-plugin-audit 1"),
+        "1, acl 1-1, middle 1-1"
+    );
+    assert_fails_with(
+        &home.kctl_plugin("pack kong-plugin-audit 2"),
         &["DEPENDENCY_CONFLICT", "needs alice/acl", "needs bob/acl"],
     );
-    assert_eq!(home.packed("kong-plugin-audit 3"), "3, acl 1-1, middle 1-1");
-    assert!(
-        home.plugin("pack kong-plugin-audit 4")
-            .err
-            .contains("cannot check that it is alice/penlight")
+    assert_eq!(
+        home.packed_versions("kong-plugin-audit 3"),
+        "3, acl 1-1, middle 1-1"
+    );
+    assert_contains(
+        &home.kctl_plugin("pack kong-plugin-audit 4").err,
+        "cannot check that it is alice/penlight",
     );
 }
 
 #[test]
-fn a_server_may_lack_a_namespace_but_not_hide_it() {
-    let home = home();
+fn a_server_without_the_namespace_is_skipped_but_a_failing_one_is_not() {
+    let home = home_with_namespaces();
     TestRock::library("other", "1-1", &[]).publish(&home.path("private"));
     let private = WebServer::start(&home.path("private"), None);
     home.configure(&format!("servers = ['{}', 'server']", private.url));
-    assert_eq!(home.packed("alice/kong-plugin-guard"), "1, acl 1-1");
+    assert_eq!(
+        home.packed_versions("alice/kong-plugin-guard"),
+        "1, acl 1-1"
+    );
 
     for (ending, status) in [("", 404), ("alice/manifest-5.1.json", 403)] {
         private.fail(
             ending,
             &format!("HTTP/1.1 {status} -\r\nConnection: close\r\n\r\n"),
         );
-        refused(
-            &home.plugin("pack alice/kong-plugin-guard"),
+        assert_fails_with(
+            &home.kctl_plugin("pack alice/kong-plugin-guard"),
             &["DOWNLOAD_FAILED", "does not go on"],
         );
     }
@@ -111,43 +125,52 @@ fn a_server_may_lack_a_namespace_but_not_hide_it() {
 
 #[test]
 fn locks_and_bundles_keep_the_namespace() {
-    let home = home();
+    let home = home_with_namespaces();
+    // The first run writes the lock, and the second one checks it.
     for _ in 0..2 {
         assert_eq!(
-            home.packed("alice/kong-plugin-guard --lock a.lock"),
+            home.packed_versions("alice/kong-plugin-guard --lock a.lock"),
             "1, acl 1-1"
         );
     }
-    refused(
-        &home.plugin("pack bob/kong-plugin-guard --lock a.lock"),
+    assert_fails_with(
+        &home.kctl_plugin("pack bob/kong-plugin-guard --lock a.lock"),
         &["LOCK_MISMATCH", "alice/kong-plugin-guard"],
     );
-    home.plugin("pack kong-plugin-guard --lock b.lock").ok();
-    refused(
-        &home.plugin("pack alice/kong-plugin-guard --lock b.lock"),
+
+    home.kctl_plugin("pack kong-plugin-guard --lock b.lock")
+        .ok();
+    assert_fails_with(
+        &home.kctl_plugin("pack alice/kong-plugin-guard --lock b.lock"),
         &["LOCK_MISMATCH"],
     );
 
     // A lock of kctl 0.2 has no namespaces.
-    let alice = "--rocks-server server/manifests/alice --rocks-server server";
-    home.plugin(&format!("pack kong-plugin-guard {alice} --lock c.lock"))
-        .ok();
+    let server_flags = "--rocks-server server/manifests/alice --rocks-server server";
+    home.kctl_plugin(&format!(
+        "pack kong-plugin-guard {server_flags} --lock c.lock"
+    ))
+    .ok();
     let lock = std::fs::read_to_string(home.path("c.lock")).unwrap();
     assert!(lock.contains("namespace = \"alice\"\n"), "{lock}");
+
     std::fs::write(
         home.path("c.lock"),
         lock.replace("namespace = \"alice\"\n", ""),
     )
     .unwrap();
     assert_eq!(
-        home.packed(&format!("kong-plugin-guard {alice} --lock c.lock")),
+        home.packed_versions(&format!("kong-plugin-guard {server_flags} --lock c.lock")),
         "1, acl 1-1"
     );
 
-    home.plugin("bundle alice/kong-plugin-guard --file x.tar")
+    home.kctl_plugin("bundle alice/kong-plugin-guard --file x.tar")
         .ok();
     std::fs::remove_dir_all(home.path("server")).unwrap();
-    assert_eq!(home.packed("x.tar"), "1, acl 1-1");
+    assert_eq!(home.packed_versions("x.tar"), "1, acl 1-1");
     home.run("tar", "-xf x.tar --one-top-level=server").ok();
-    assert_eq!(home.packed("alice/kong-plugin-guard"), "1, acl 1-1");
+    assert_eq!(
+        home.packed_versions("alice/kong-plugin-guard"),
+        "1, acl 1-1"
+    );
 }

@@ -1,4 +1,6 @@
-//! The solver finds a solution whenever there is one, and explains every failure.
+//! Compares the dependency solver with a brute-force search, on random sets of a few rocks.
+//!
+//! The solver must find a solution whenever there is one, and explain every failure.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +10,52 @@ use proptest::prelude::*;
 const ROCKS: usize = 4;
 const VERSIONS: usize = 3;
 
+/// Up to two random requirements, such as `r1 >= 2`.
 fn requirements() -> impl Strategy<Value = Vec<Requirement>> {
-    let one = "r[0-3] (>=|<=|==|~=) [1-3]".prop_map(|text| Requirement::parse(&text).unwrap());
-    prop::collection::vec(one, 0..3)
+    let requirement =
+        "r[0-3] (>=|<=|==|~=) [1-3]".prop_map(|text| Requirement::parse(&text).unwrap());
+    prop::collection::vec(requirement, 0..3)
 }
 
 fn version(number: usize) -> RockVersion {
     RockVersion::parse(&format!("{number}-1")).unwrap()
 }
 
-fn is_solution(root: &Root, known: &Knowledge, chosen: &BTreeMap<String, RockVersion>) -> bool {
-    let of_rocks = chosen.iter().flat_map(|(name, version)| {
-        let all = known.rocks[&(name.clone(), version.clone())]
+/// Whether the chosen versions satisfy the root and each other.
+fn is_solution(
+    root: &Root,
+    catalog: &Knowledge,
+    selection: &BTreeMap<String, RockVersion>,
+) -> bool {
+    let mut requirements: Vec<_> = root.requirements.iter().collect();
+    for (name, version) in selection {
+        let dependencies = catalog.rocks[&(name.clone(), version.clone())]
             .iter()
             .flatten();
-        all.filter(move |requirement| requirement.name != *name)
-    });
-    let mut all = root.requirements.iter().chain(of_rocks);
-    all.all(|requirement| {
-        chosen
+        // A rock's dependency on itself is ignored.
+        requirements.extend(dependencies.filter(|dependency| dependency.name != *name));
+    }
+
+    requirements.iter().all(|requirement| {
+        selection
             .get(&requirement.name)
             .is_some_and(|version| requirement.matches(version))
+    })
+}
+
+/// Tries every combination of versions.
+fn has_solution(root: &Root, catalog: &Knowledge) -> bool {
+    // Each digit of `combination` is the version of one rock; 0 leaves the rock out.
+    let base = VERSIONS + 1;
+    (0..base.pow(ROCKS as u32)).any(|combination| {
+        let mut selection = BTreeMap::new();
+        for rock in 0..ROCKS {
+            let digit = combination / base.pow(rock as u32) % base;
+            if digit > 0 {
+                selection.insert(format!("r{rock}"), version(digit));
+            }
+        }
+        is_solution(root, catalog, &selection)
     })
 }
 
@@ -39,29 +66,25 @@ proptest! {
         dependencies in prop::collection::vec(requirements(), ROCKS * VERSIONS),
     ) {
         let root = Root { label: "plugin".into(), requirements: root };
-        let mut known = Knowledge::default();
+        let mut catalog = Knowledge::default();
+        // Give each version of each rock its dependencies, the newest version first.
         for (n, requirements) in dependencies.into_iter().enumerate() {
             let name = format!("r{}", n / VERSIONS);
             let version = version(VERSIONS - n % VERSIONS);
-            known.versions.entry(name.clone()).or_default().push(version.clone());
-            known.rocks.insert((name, version), Ok(requirements));
+            catalog.versions.entry(name.clone()).or_default().push(version.clone());
+            catalog.rocks.insert((name, version), Ok(requirements));
         }
 
-        // Each digit of `choice` is the version of one rock; 0 leaves it out.
-        let base = VERSIONS + 1;
-        let exists = (0..base.pow(ROCKS as u32)).any(|choice| {
-            let digits = (0..ROCKS).map(|rock| (rock, choice / base.pow(rock as u32) % base));
-            let chosen = digits.filter(|(_, digit)| *digit > 0).map(|(rock, digit)| (format!("r{rock}"), version(digit)));
-            is_solution(&root, &known, &chosen.collect())
-        });
-
-        match solve(std::slice::from_ref(&root), &known) {
+        match solve(std::slice::from_ref(&root), &catalog) {
             Ok(Step::Done(solution)) => {
-                prop_assert!(is_solution(&root, &known, &solution.versions));
+                prop_assert!(is_solution(&root, &catalog, &solution.versions));
                 prop_assert!(solution.versions.keys().eq(solution.needed[0].keys()));
             }
             Ok(Step::Fetch(need)) => prop_assert!(false, "{need}"),
-            Err(fault) => prop_assert!(!exists && fault.message.contains("\n    plugin "), "{fault}"),
+            Err(fault) => {
+                prop_assert!(!has_solution(&root, &catalog), "{fault}");
+                prop_assert!(fault.message.contains("\n    plugin "), "{fault}");
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The order of versions and the constraints are those of LuaRocks.
+//! kctl orders rock versions, and evaluates constraints on them, exactly as LuaRocks does.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use kctl_rocks::{Requirement, RockVersion};
 use proptest::prelude::*;
 
-fn holds(version: &str, constraint: &str) -> bool {
+fn satisfies(version: &str, constraint: &str) -> bool {
     Requirement::parse(&format!("x {constraint}"))
         .unwrap()
         .matches(&RockVersion::parse(version).unwrap())
@@ -34,11 +34,15 @@ fn constraints_hold_as_in_luarocks() {
         ("1.5-1", "@>=1, <2 ~= 1.4", true),
     ] {
         assert_eq!(
-            holds(version, constraint),
+            satisfies(version, constraint),
             expected,
             "{version} {constraint}"
         );
     }
+}
+
+#[test]
+fn a_requirement_is_normalized_and_an_invalid_one_is_rejected() {
     assert_eq!(
         Requirement::parse("User/Lua-X = 1").unwrap().to_string(),
         "user/lua-x == 1"
@@ -51,7 +55,7 @@ fn constraints_hold_as_in_luarocks() {
 const OPERATORS: [&str; 7] = ["<", "<=", "==", "~=", ">=", ">", "~>"];
 
 /// Prints for each line `A B` a digit for each operator: whether `A` satisfies the constraint with `B`.
-const JUDGE: &str = r#"
+const COMPARE_SCRIPT: &str = r#"
 local vers = require "luarocks.core.vers"
 for line in io.lines() do
   local a, b = line:match "(%S+) (%S+)"
@@ -61,10 +65,11 @@ for line in io.lines() do
   io.write "\n"
 end"#;
 
+/// Runs [`COMPARE_SCRIPT`] on the pairs. Returns its lines, or `None` if this Lua cannot run it.
 fn ask_luarocks(lua: &str, pairs: &[(String, String)]) -> Option<Vec<String>> {
     let mut command = Command::new(lua);
     command
-        .args(["-e", JUDGE])
+        .args(["-e", COMPARE_SCRIPT])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
@@ -93,16 +98,17 @@ fn versions_compare_as_in_the_real_luarocks() {
     else {
         return kctl_tests::skip("there is no Lua with LuaRocks");
     };
+
     // On a server every version has a revision; in a constraint it may have one.
     let pair = (VERSION, "-[0-2]", VERSION, "(-[0-2])?")
-        .prop_map(|(a, of_a, b, of_b)| (a + &of_a, b + &of_b));
+        .prop_map(|(a, revision_a, b, revision_b)| (a + &revision_a, b + &revision_b));
 
     proptest!(ProptestConfig::with_cases(20), |(pairs in prop::collection::vec(pair, 1..500))| {
-        let theirs = ask_luarocks(lua, &pairs).unwrap();
-        prop_assert_eq!(theirs.len(), pairs.len());
-        for ((a, b), theirs) in pairs.iter().zip(theirs) {
-            let ours = OPERATORS.map(|operator| u8::from(holds(a, &format!("{operator} {b}"))).to_string());
-            prop_assert_eq!(ours.concat(), theirs, "{} and {}", a, b);
+        let expected = ask_luarocks(lua, &pairs).unwrap();
+        prop_assert_eq!(expected.len(), pairs.len());
+        for ((a, b), expected) in pairs.iter().zip(expected) {
+            let actual = OPERATORS.map(|operator| u8::from(satisfies(a, &format!("{operator} {b}"))).to_string());
+            prop_assert_eq!(actual.concat(), expected, "{} and {}", a, b);
 
             // The total order only breaks ties.
             let a = RockVersion::parse(a).unwrap();

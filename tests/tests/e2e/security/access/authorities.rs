@@ -1,4 +1,5 @@
-//! Authorities as companies have them, made by OpenSSL, and clients other than kctl.
+//! A member with a company's own certificate authority. OpenSSL creates the authorities, and also
+//! plays a client other than kctl.
 
 use std::fs;
 use std::io::Write as _;
@@ -8,67 +9,76 @@ use kctl_tests::cluster::KctlOutput;
 use kctl_tests::daemon::{Daemon, MemberFile, Workstation, prepend};
 use kctl_tests::until;
 
-pub const EC: &str = "ecparam -name prime256v1 -genkey -out";
-const RSA: &str = "genrsa -traditional -out";
+// The OpenSSL commands that generate a key. The name of the file follows.
+pub const GENERATE_EC_KEY: &str = "ecparam -name prime256v1 -genkey -out";
+const GENERATE_RSA_KEY: &str = "genrsa -traditional -out";
 
-fn openssl(desk: &Workstation, words: &str) -> KctlOutput {
+fn openssl(workstation: &Workstation, command_line: &str) -> KctlOutput {
     Command::new("openssl")
-        .args(words.split_whitespace())
-        .current_dir(desk.dir())
+        .args(command_line.split_whitespace())
+        .current_dir(workstation.dir())
         .output()
         .unwrap()
         .into()
 }
 
-/// Writes `NAME.pem` and `NAME.key`. `key`: the command that makes the key. `more`: options of `openssl req`.
-pub fn authority(desk: &Workstation, name: &str, key: &str, more: &str) {
-    openssl(desk, &format!("{key} {name}.key")).ok();
+/// Writes an authority to `NAME.pem` and `NAME.key`. `options` are for `openssl req`.
+pub fn write_authority(workstation: &Workstation, name: &str, key_command: &str, options: &str) {
+    openssl(workstation, &format!("{key_command} {name}.key")).ok();
     let subject = format!("/DC=com/DC=example/OU=a/OU=b/CN={name}");
     openssl(
-        desk,
-        &format!("req -x509 -key {name}.key -out {name}.pem -days 100 -subj {subject} {more}"),
+        workstation,
+        &format!("req -x509 -key {name}.key -out {name}.pem -days 100 -subj {subject} {options}"),
     )
     .ok();
 }
 
 /// An authority below `root` that may certify no other one. Its file ends with the root.
-fn intermediate(desk: &Workstation, name: &str, root: &str) {
-    let more = format!(
+fn write_intermediate(workstation: &Workstation, name: &str, root: &str) {
+    let options = format!(
         "-CA {root}.pem -CAkey {root}.key -addext basicConstraints=critical,CA:true,pathlen:0"
     );
-    authority(desk, name, EC, &more);
-    let read = |name: &str| fs::read_to_string(desk.dir().join(format!("{name}.pem"))).unwrap();
+    write_authority(workstation, name, GENERATE_EC_KEY, &options);
+    let read =
+        |name: &str| fs::read_to_string(workstation.dir().join(format!("{name}.pem"))).unwrap();
     fs::write(
-        desk.dir().join(format!("{name}.pem")),
+        workstation.dir().join(format!("{name}.pem")),
         read(name) + &read(root),
     )
     .unwrap();
 }
 
-pub fn member_with(desk: &Workstation, id: u64, name: &str) -> MemberFile {
+/// Writes the configuration of a member that uses the authority `name`.
+pub fn write_member_config(workstation: &Workstation, id: u64, name: &str) -> MemberFile {
     let [certificate, key] =
-        ["pem", "key"].map(|ending| desk.dir().join(format!("{name}.{ending}")));
+        ["pem", "key"].map(|ending| workstation.dir().join(format!("{name}.{ending}")));
     let keys = format!("tls.ca_file = {certificate:?}\ntls.ca_key_file = {key:?}");
-    MemberFile::write(desk.dir(), id, "https", &keys)
+    MemberFile::write(workstation.dir(), id, "https", &keys)
 }
 
-/// Whether OpenSSL, which trusts only `root`, gets the member's health check. `more`: options of `openssl s_client`.
-fn is_healthy(desk: &Workstation, member: &MemberFile, root: &str, host: &str, more: &str) -> bool {
+/// Whether OpenSSL, which trusts only `root`, gets the member's health check. `options` are for `openssl s_client`.
+fn is_healthy(
+    workstation: &Workstation,
+    member: &MemberFile,
+    root: &str,
+    host: &str,
+    options: &str,
+) -> bool {
     let address = member.http.trim_start_matches("https://");
-    let words = format!(
-        "s_client -connect {address} -CAfile {root}.pem -verify_return_error -quiet {more}"
+    let command_line = format!(
+        "s_client -connect {address} -CAfile {root}.pem -verify_return_error -quiet {options}"
     );
     let mut client = Command::new("openssl");
     client
-        .args(words.split_whitespace())
-        .current_dir(desk.dir());
+        .args(command_line.split_whitespace())
+        .current_dir(workstation.dir());
     let mut client = client
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let _closed = write!(
+    let _ = write!(
         client.stdin.take().unwrap(),
         "GET /healthz HTTP/1.0\r\nHost: {host}\r\n\r\n"
     );
@@ -78,27 +88,35 @@ fn is_healthy(desk: &Workstation, member: &MemberFile, root: &str, host: &str, m
 #[test]
 fn names_keys_and_constraints_of_other_tools_work() {
     let constrained = "-addext nameConstraints=critical,permitted;DNS:example.com,permitted;IP:127.0.0.0/255.0.0.0";
-    for (key, more) in [
-        (RSA, ""),
-        (EC, constrained),
+    for (key, options) in [
+        (GENERATE_RSA_KEY, ""),
+        (GENERATE_EC_KEY, constrained),
         ("genpkey -algorithm ed25519 -out", ""),
     ] {
-        let desk = Workstation::default();
-        authority(&desk, "ca", key, more);
-        let member = member_with(&desk, 1, "ca");
+        let workstation = Workstation::default();
+        write_authority(&workstation, "ca", key, options);
+        let member = write_member_config(&workstation, 1, "ca");
         let _running = Daemon::member(&member.path);
-        desk.login(&member);
-        desk.kctl(&["status"]).ok();
+        workstation.login(&member);
+        workstation.kctl(&["status"]).ok();
         assert!(
-            is_healthy(&desk, &member, "ca", "127.0.0.1", "-verify_ip 127.0.0.1"),
-            "{key} {more}"
+            is_healthy(
+                &workstation,
+                &member,
+                "ca",
+                "127.0.0.1",
+                "-verify_ip 127.0.0.1"
+            ),
+            "{key} {options}"
         );
     }
 }
 
 #[test]
 fn an_authority_that_cannot_work_is_refused_with_the_reason() {
-    for (more, then, reason) in [
+    // Options for the new authority, an OpenSSL command that then damages it (`version` does
+    // nothing), and the expected error.
+    for (options, damage, reason) in [
         (
             "-addext basicConstraints=CA:false",
             "version",
@@ -131,10 +149,10 @@ fn an_authority_that_cannot_work_is_refused_with_the_reason() {
             "has a password",
         ),
     ] {
-        let desk = Workstation::default();
-        authority(&desk, "ca", EC, more);
-        openssl(&desk, then).ok();
-        let member = member_with(&desk, 1, "ca");
+        let workstation = Workstation::default();
+        write_authority(&workstation, "ca", GENERATE_EC_KEY, options);
+        openssl(&workstation, damage).ok();
+        let member = write_member_config(&workstation, 1, "ca");
         Daemon::member(&member.path).fails_with(reason);
         assert_eq!(
             fs::read_dir(&member.data_dir).unwrap().count(),
@@ -146,72 +164,82 @@ fn an_authority_that_cannot_work_is_refused_with_the_reason() {
 
 #[test]
 fn an_intermediate_is_replaced_only_by_one_that_its_clients_accept() {
-    let desk = Workstation::default();
-    authority(&desk, "root", RSA, "");
-    authority(&desk, "foreign", EC, "");
-    ["first", "second"]
-        .iter()
-        .for_each(|name| intermediate(&desk, name, "root"));
-    let member = member_with(&desk, 1, "first");
-    let running = Daemon::member(&member.path);
-    desk.login(&member);
-    let rotate = |more: &str| {
-        desk.kctl(
+    let workstation = Workstation::default();
+    write_authority(&workstation, "root", GENERATE_RSA_KEY, "");
+    write_authority(&workstation, "foreign", GENERATE_EC_KEY, "");
+    for name in ["first", "second"] {
+        write_intermediate(&workstation, name, "root");
+    }
+
+    let member = write_member_config(&workstation, 1, "first");
+    let member_process = Daemon::member(&member.path);
+    workstation.login(&member);
+    let rotate = |options: &str| {
+        workstation.kctl(
             &["cluster", "ca", "rotate"]
                 .into_iter()
-                .chain(more.split_whitespace())
+                .chain(options.split_whitespace())
                 .collect::<Vec<_>>(),
         )
     };
 
+    // Only another intermediate below the same root is accepted.
     rotate("").fails_with("a path length of 0");
     rotate("--ca-file foreign.pem --ca-key-file foreign.key").fails_with("different roots");
     rotate("--ca-file second.pem --ca-key-file second.key").ok();
-    running.until_said("renewed this member's certificate");
+    member_process.until_said("renewed this member's certificate");
     rotate("--retire").ok();
-    desk.kctl(&["status"]).ok();
-    assert!(is_healthy(&desk, &member, "root", "localhost", ""));
+    workstation.kctl(&["status"]).ok();
+    assert!(is_healthy(&workstation, &member, "root", "localhost", ""));
 
-    let token = desk
+    // `--force` switches to another root, which clients must then be given.
+    let token = workstation
         .kctl(&["auth", "token", "create", "--role", "admin"])
         .ok();
     rotate("--ca-file foreign.pem --ca-key-file foreign.key --force").ok();
     until("the new root", || {
-        is_healthy(&desk, &member, "foreign", "localhost", "").then_some(())
+        is_healthy(&workstation, &member, "foreign", "localhost", "").then_some(())
     });
-    desk.kctl(&[
-        "auth",
-        "login",
-        &member.grpc,
-        "--ca-file",
-        "foreign.pem",
-        "--token",
-        token.trim(),
-    ])
-    .ok();
+    workstation
+        .kctl(&[
+            "auth",
+            "login",
+            &member.grpc,
+            "--ca-file",
+            "foreign.pem",
+            "--token",
+            token.trim(),
+        ])
+        .ok();
 }
 
 #[test]
-fn a_new_name_counts_from_the_next_start_also_with_tls_1_2() {
-    let desk = Workstation::default();
-    authority(&desk, "ca", EC, "");
-    let member = member_with(&desk, 1, "ca");
-    let running = Daemon::member(&member.path);
-    desk.login(&member);
-    let by_name = || {
+fn tls_1_2_works_and_a_new_host_name_is_served_after_a_restart() {
+    let workstation = Workstation::default();
+    write_authority(&workstation, "ca", GENERATE_EC_KEY, "");
+    let member = write_member_config(&workstation, 1, "ca");
+    let member_process = Daemon::member(&member.path);
+    workstation.login(&member);
+    let is_reachable_by_name = || {
         is_healthy(
-            &desk,
+            &workstation,
             &member,
             "ca",
             "kctl.example.com",
             "-verify_hostname kctl.example.com",
         )
     };
-    assert!(is_healthy(&desk, &member, "ca", "localhost", "-tls1_2"));
-    assert!(!by_name());
+    assert!(is_healthy(
+        &workstation,
+        &member,
+        "ca",
+        "localhost",
+        "-tls1_2"
+    ));
+    assert!(!is_reachable_by_name());
 
-    drop(running);
+    drop(member_process);
     prepend(&member.path, "tls.names = [\"kctl.example.com\"]");
     let _running = Daemon::member(&member.path);
-    until("the name", || by_name().then_some(()));
+    until("the name", || is_reachable_by_name().then_some(()));
 }

@@ -1,4 +1,5 @@
-//! The checks inside handlers deny access unless they know the caller.
+//! The access checks inside request handlers read the caller from a task-local variable, which
+//! `Caller::scope` sets. Without a caller they must deny access.
 
 use kctl_control_plane::access::{Caller, Privilege, caller, may_touch, may_use, require};
 use kctl_control_plane::state::access::Role;
@@ -6,7 +7,8 @@ use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 
-fn checks() -> [Result<(), Code>; 4] {
+/// Checks for a role, for a group, for a command, and for any caller at all, in this order.
+fn run_checks() -> [Result<(), Code>; 4] {
     let change = Command::RaiseFeatureLevel {
         level: Level::SUPPORTED,
     };
@@ -21,17 +23,22 @@ fn checks() -> [Result<(), Code>; 4] {
 
 #[tokio::test]
 async fn code_outside_of_a_request_has_no_rights() {
-    let denied = [const { Err(Code::NOT_ALLOWED) }; 4];
-    assert_eq!(checks(), denied);
+    let all_denied = [const { Err(Code::NOT_ALLOWED) }; 4];
+    assert_eq!(run_checks(), all_denied);
 
-    let request = async { (checks(), tokio::spawn(async { checks() }).await.unwrap()) };
-    let (inside, spawned) = Caller {
+    let administrator = Caller {
         name: "person".into(),
         right: Privilege::All,
-    }
-    .scope(request)
-    .await;
-    assert_eq!((inside, spawned), ([const { Ok(()) }; 4], denied));
+    };
+    let request = async {
+        assert_eq!(run_checks(), [const { Ok(()) }; 4]);
+        // A spawned task does not inherit the caller.
+        assert_eq!(
+            tokio::spawn(async { run_checks() }).await.unwrap(),
+            all_denied
+        );
+    };
+    administrator.scope(request).await;
 }
 
 #[tokio::test]
@@ -40,8 +47,7 @@ async fn a_caller_without_credentials_has_no_role_and_no_group() {
         name: "unknown".into(),
         right: Privilege::Open,
     };
-    assert_eq!(
-        anonymous.scope(async { checks() }).await[..2],
-        [const { Err(Code::CREDENTIALS_REQUIRED) }; 2]
-    );
+    let [role_check, group_check, ..] = anonymous.scope(async { run_checks() }).await;
+    assert_eq!(role_check, Err(Code::CREDENTIALS_REQUIRED));
+    assert_eq!(group_check, Err(Code::CREDENTIALS_REQUIRED));
 }

@@ -1,4 +1,5 @@
-//! What weeks and months do to a cluster. libfaketime moves the clocks of its processes.
+//! The expiry and renewal of certificates, authorities and tokens. libfaketime moves the clocks of
+//! the processes ahead by weeks and months.
 
 use std::fs;
 use std::path::Path;
@@ -10,10 +11,11 @@ use kctl_tests::newcomer::agent_config;
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, until};
 
-use super::authorities::{EC, authority, member_with};
+use super::authorities::{GENERATE_EC_KEY, write_authority, write_member_config};
 
-/// kctl with a clock that is `days` ahead. The command `faketime` would stay between the test and the process.
-fn after(days: u32) -> Command {
+/// kctl with a clock that is `days` ahead. It preloads the library itself, because the `faketime`
+/// command would remain as a process between the test and kctl.
+fn kctl_days_ahead(days: u32) -> Command {
     let library = Command::new("faketime")
         .args(["-m", "now", "printenv", "LD_PRELOAD"])
         .output()
@@ -27,15 +29,20 @@ fn after(days: u32) -> Command {
 }
 
 #[test]
-fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_ones() {
+fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
     // The first certificates of a development cluster last a year. Those that the cluster issues last a week.
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     until("new certificates", || {
         (cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).code == 0).then_some(())
     });
+
+    // Revoke one node, and shut the whole cluster down.
     let nodes = cluster.nodes();
-    nodes.iter().for_each(|node| stop(&node["agent_pid"]));
+    for node in &nodes {
+        stop(&node["agent_pid"]);
+    }
+
     let attest = [
         "node",
         "decommission",
@@ -48,22 +55,36 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
     until("the node to be gone", || {
         (cluster.kctl(&attest).code == 0).then_some(())
     });
-    cluster
-        .members()
-        .iter()
-        .for_each(|member| stop(&member["pid"]));
-    let members = |days| {
-        [1, 2, 3].map(|id| Daemon::start(after(days), "control-plane", &cluster.member_config(id)))
-    };
-    let agent = |days, n: usize| Daemon::start(after(days), "node-agent", &agent_config(&nodes[n]));
 
-    let running = (members(30), [0, 1, 2].map(|n| agent(30, n)));
+    for member in &cluster.members() {
+        stop(&member["pid"]);
+    }
+    let start_members = |days| {
+        [1, 2, 3].map(|id| {
+            Daemon::start(
+                kctl_days_ahead(days),
+                "control-plane",
+                &cluster.member_config(id),
+            )
+        })
+    };
+    let start_agent = |days, n: usize| {
+        Daemon::start(
+            kctl_days_ahead(days),
+            "node-agent",
+            &agent_config(&nodes[n]),
+        )
+    };
+
+    // On day 30 the certificates have expired. The registered nodes renew theirs all the same.
+    let processes = start_members(30);
+    let agents = [0, 1, 2].map(|n| start_agent(30, n));
     let source = plugins::good(cluster.temp(), "later", "1.0.0");
-    running
-        .0
-        .iter()
-        .for_each(|member| member.until_said("member is up"));
-    let mut install = after(30);
+    for member in &processes {
+        member.until_said("member is up");
+    }
+
+    let mut install = kctl_days_ahead(30);
     install
         .args(["plugin", "install", "--all-nodes"])
         .arg(source)
@@ -73,13 +94,15 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
         cluster.loaded_on("later"),
         [Some("1.0.0".into()), Some("1.0.0".into()), None]
     );
-    running.1[2].until_said("CERTIFICATE_REVOKED");
-    drop(running);
 
-    // The renewed certificates ended on day 37.
-    let running = members(128);
-    agent(128, 0).until_said("CERTIFICATE_EXPIRED");
-    drop(running);
+    agents[2].until_said("CERTIFICATE_REVOKED");
+    drop(processes);
+    drop(agents);
+
+    // The renewed certificates ended on day 37. Day 128 is too late, unless the limit is raised.
+    let processes = start_members(128);
+    start_agent(128, 0).until_said("CERTIFICATE_EXPIRED");
+    drop(processes);
     for id in 1..=3 {
         let config = cluster.member_config(id);
         fs::write(
@@ -88,39 +111,40 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
         )
         .unwrap();
     }
-    let _running = members(128);
-    agent(128, 0).until_said("renewed this node's certificate");
+    let _running = start_members(128);
+    start_agent(128, 0).until_said("renewed this node's certificate");
 }
 
 #[test]
 fn the_end_of_the_authority_and_of_a_login_is_announced() {
-    let desk = Workstation::default();
-    authority(&desk, "ca", EC, "");
-    let member = member_with(&desk, 1, "ca");
-    let running = Daemon::member(&member.path);
-    desk.login(&member);
-    desk.kctl(&["doctor"]).ok();
+    let workstation = Workstation::default();
+    write_authority(&workstation, "ca", GENERATE_EC_KEY, "");
+    let member = write_member_config(&workstation, 1, "ca");
+    let processes = Daemon::member(&member.path);
+    workstation.login(&member);
+    workstation.kctl(&["doctor"]).ok();
 
     // The authority lasts 100 days, a login 90.
-    drop(running);
-    let running = Daemon::start(after(80), "control-plane", &member.path);
-    running.until_said("member is up");
+    drop(processes);
+    let processes = Daemon::start(kctl_days_ahead(80), "control-plane", &member.path);
+    processes.until_said("member is up");
     for verb in ["status", "doctor"] {
-        let ran = desk.run(after(80), &[verb]);
-        assert!(ran.out.contains("AUTHORITY_EXPIRING"), "{ran:?}");
-        assert!(ran.out.contains("TOKEN_EXPIRING"), "{ran:?}");
+        let output = workstation.run(kctl_days_ahead(80), &[verb]);
+        assert!(output.out.contains("AUTHORITY_EXPIRING"), "{output:?}");
+        assert!(output.out.contains("TOKEN_EXPIRING"), "{output:?}");
     }
 }
 
 #[test]
 fn a_failing_renewal_shows_at_once_and_every_expiry_is_a_metric() {
     let cluster = Cluster::start(1, 1);
+    // A directory in the place of the file makes the agent's renewal fail.
     let file = Path::new(cluster.nodes()[0]["agent_dir"].as_str().unwrap()).join("certificates");
     fs::remove_file(&file).unwrap();
     fs::create_dir(&file).unwrap();
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
-    let fails = || cluster.kctl(&["status"]).ok().contains("RENEWAL_FAILED");
-    until("the warning", || fails().then_some(()));
+    let is_failure_reported = || cluster.kctl(&["status"]).ok().contains("RENEWAL_FAILED");
+    until("the warning", || is_failure_reported().then_some(()));
 
     let url = format!("{}/metrics", cluster.members()[0]["http"].as_str().unwrap());
     let kinds = ["authority", "member", "node", "token"]
@@ -133,5 +157,7 @@ fn a_failing_renewal_shows_at_once_and_every_expiry_is_a_metric() {
     });
 
     fs::remove_dir(&file).unwrap();
-    until("the warning to end", || (!fails()).then_some(()));
+    until("the warning to end", || {
+        (!is_failure_reported()).then_some(())
+    });
 }

@@ -1,4 +1,6 @@
 //! Connections without credentials cannot keep a member from serving others.
+//!
+//! A member keeps at most [`ANONYMOUS`] of them, and closes the oldest ones first.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,6 +10,9 @@ use kctl_control_plane::access::ANONYMOUS;
 use kctl_tests::bench::process::raise_open_files;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::wait::within;
+
+/// The first byte of a TLS handshake record.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 fn is_open(mut stream: &TcpStream) -> bool {
     stream
@@ -29,10 +34,13 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
             .unwrap()
             .strip_prefix("https://")
             .unwrap();
+
         // Half of them say nothing, and the others stop in the handshake.
         let connect = |n: usize| {
             let mut stream = TcpStream::connect(address).unwrap();
-            stream.write_all(&[0x16][..n % 2]).unwrap();
+            if n % 2 == 1 {
+                stream.write_all(&[TLS_HANDSHAKE]).unwrap();
+            }
             stream.set_nonblocking(true).unwrap();
             stream
         };
@@ -40,6 +48,7 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
         assert_eq!(cluster.json(&["node", "list"])[0]["state"], "Live");
         let status = format!("{}/api/v1/status", member["http"].as_str().unwrap());
         assert_eq!(cluster.page(&status).unwrap().0, 200);
+
         // After 10 seconds, the time-out of the handshake would close them too.
         within(
             Duration::from_secs(5),
@@ -61,6 +70,7 @@ fn a_request_with_a_huge_head_is_not_served() {
         cluster.page(&url).map(|(status, _)| status)
     };
     assert_eq!(status(8 << 10), Some(200));
+
     // The connection may be reset before the answer is read.
     assert!(matches!(status(63 << 10), Some(431) | None));
 }

@@ -1,4 +1,5 @@
-//! One address of a follower is enough, and the leader still knows who calls.
+//! A follower forwards requests to the leader, together with the caller's identity. So a client or
+//! an agent needs to reach only one member.
 
 use kctl_net::tls::{LIFETIME, Token};
 use kctl_shared::codes::Code;
@@ -13,33 +14,31 @@ use kctl_tests::relay::Relay;
 use kctl_tests::web::block_on;
 use kctl_tests::{plugins, until};
 
-use super::{TIMEOUTS, authority, connections, token};
+use super::{TIMEOUTS, cluster_authority, create_token, make_dialer};
 
 #[test]
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     let Some(net) = Net::start(true) else { return };
     until("all members to vote", || {
-        (net.kctl(&["cluster", "members"])
-            .out
-            .matches("voter")
-            .count()
-            == 3)
-            .then_some(())
+        let members = net.kctl(&["cluster", "members"]).out;
+        (members.matches("voter").count() == 3).then_some(())
     });
     let token = net
         .kctl(&[
             "auth", "token", "create", "--role", "operator", "--name", "remote",
         ])
         .ok();
+
+    // Cut the user's machine and one node off from all members but one follower.
     let leader = net.leader(None);
     let follower = MEMBERS
         .into_iter()
         .find(|member| *member != leader)
         .unwrap();
     for member in MEMBERS.into_iter().filter(|member| *member != follower) {
-        [DESK, NODES[0]]
-            .into_iter()
-            .for_each(|host| net.hosts.deafen(member, host));
+        for host in [DESK, NODES[0]] {
+            net.hosts.deafen(member, host);
+        }
     }
 
     let url = format!("https://{}:7101", net.hosts.address(follower));
@@ -55,8 +54,9 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     .ok();
     let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
-    let installed = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
-    assert!(installed.contains("on 3/3 nodes"), "{installed}");
+    let stdout = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
+    assert!(stdout.contains("on 3/3 nodes"), "{stdout}");
+
     let removal = kctl(&[
         "plugin",
         "remove",
@@ -89,27 +89,30 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
     )
     .unwrap();
     let url = format!("https://{}", relay.address);
-    let desk = Workstation::default();
-    let viewer = token(&cluster, &["--role", "viewer"]);
-    desk.kctl(&["auth", "login", &url, "--token", &viewer]).ok();
+    let workstation = Workstation::default();
+    let viewer = create_token(&cluster, &["--role", "viewer"]);
+    workstation
+        .kctl(&["auth", "login", &url, "--token", &viewer])
+        .ok();
 
     // The token names no address that the agent could use instead.
     let (_, config) = new_node(&cluster, "kong-9");
     let text = std::fs::read_to_string(&config).unwrap();
     let mut join: Token = text.split('"').nth(1).unwrap().parse().unwrap();
     join.members.clear();
-    let others = text
+    let other_lines = text
         .lines()
         .filter(|line| !line.starts_with("join_token") && !line.starts_with("control_plane"));
-    let others = others.collect::<Vec<_>>().join("\n");
+    let other_lines = other_lines.collect::<Vec<_>>().join("\n");
     std::fs::write(
         &config,
-        format!("join_token = \"{join}\"\ncontrol_plane = [{url:?}]\n{others}"),
+        format!("join_token = \"{join}\"\ncontrol_plane = [{url:?}]\n{other_lines}"),
     )
     .unwrap();
     let _agent = Daemon::agent(&config);
     until("the node to join", || {
-        desk.kctl(&["node", "list"])
+        workstation
+            .kctl(&["node", "list"])
             .ok()
             .contains("kong-9")
             .then_some(())
@@ -117,12 +120,14 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
 }
 
 #[test]
-fn only_members_may_say_who_calls() {
+fn only_members_may_forward_a_request() {
     let cluster = Cluster::start(1, 1);
     let url = cluster.leader()["grpc"].as_str().unwrap().to_owned();
-    let status = |subject| {
-        let dialer = connections(&cluster, &authority(&cluster), subject, LIFETIME);
+    // Sends a request that claims to be forwarded, and returns its error.
+    let send_as_forwarded = |subject| {
+        let dialer = make_dialer(&cluster, &cluster_authority(&cluster), subject, LIFETIME);
         let mut request = tonic::Request::new(StatusRequest {});
+
         // `null` in Base64: a caller without a certificate.
         request
             .metadata_mut()
@@ -136,11 +141,14 @@ fn only_members_may_say_who_calls() {
     };
 
     assert_eq!(
-        status(Some("member/2")).code,
+        send_as_forwarded(Some("member/2")).code,
         Code::CREDENTIALS_REQUIRED,
         "it gets none of the member's rights"
     );
     for subject in [None, Some("node/kong-1")] {
-        assert_eq!(status(subject).message, "only members forward requests");
+        assert_eq!(
+            send_as_forwarded(subject).message,
+            "only members forward requests"
+        );
     }
 }

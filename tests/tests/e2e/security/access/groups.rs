@@ -1,4 +1,5 @@
-//! The plugin configurations of a group are closed to the people and nodes of another, and their secrets to its viewers.
+//! Isolation of plugin configurations. People and nodes of one group cannot read those of another,
+//! and viewers cannot read the secret fields of their own group.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -16,10 +17,13 @@ use kctl_tests::web::{block_on, exchange};
 use serde_json::json;
 use tonic::codegen::Body as _;
 
-use super::machines::grpc;
-use super::{Caller, EMPTY, TIMEOUTS, authority, connections, send, token};
+use super::machines::grpc_url;
+use super::{Caller, EMPTY_MESSAGE, TIMEOUTS, cluster_authority, create_token, make_dialer, send};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
-const SET: [&str; 5] = [
+/// Configures a plugin in the group `default`, with the secret `opensesame`.
+const SET_SECRET: [&str; 5] = [
     "config",
     "set",
     "request-termination",
@@ -30,9 +34,9 @@ const SET: [&str; 5] = [
 #[test]
 fn a_token_for_one_group_reads_no_configurations_of_another() {
     let cluster = Cluster::start(1, 1);
-    assert_eq!(cluster.kctl(&SET).code, 0);
+    cluster.kctl(&SET_SECRET).ok();
     let run = |group, args: &[&str]| -> KctlOutput {
-        let token = token(&cluster, &["--role", "operator", "--group", group]);
+        let token = create_token(&cluster, &["--role", "operator", "--group", group]);
         cluster
             .command(args)
             .env("KCTL_TOKEN", token)
@@ -42,17 +46,20 @@ fn a_token_for_one_group_reads_no_configurations_of_another() {
     };
 
     let export = ["config", "export", "--with-secrets"];
-    assert!(run("default", &export).out.contains("opensesame"));
+    assert_contains(&run("default", &export).out, "opensesame");
     for args in [
         &export[..],
         &["config", "list"],
         &["config", "history"],
         &["config", "undo", "--dry-run"],
-        &SET,
+        &SET_SECRET,
     ] {
-        let ran = run("test", args);
-        assert!(ran.err.contains("GROUP_NOT_ALLOWED"), "{args:?}: {ran:?}");
-        assert!(ran.out.is_empty(), "{args:?}: {ran:?}");
+        let output = run("test", args);
+        assert!(
+            output.err.contains("GROUP_NOT_ALLOWED"),
+            "{args:?}: {output:?}"
+        );
+        assert!(output.out.is_empty(), "{args:?}: {output:?}");
     }
 }
 
@@ -72,24 +79,25 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
         (cluster.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
     });
     until("the configuration", || {
-        (cluster.kctl(&SET).code == 0).then_some(())
+        (cluster.kctl(&SET_SECRET).code == 0).then_some(())
     });
-    let _agent = Daemon::agent(&new_node_in(&cluster, "stranger", "test").1);
+    let _agent = Daemon::agent(&new_node_in(&cluster, "other-node", "test").1);
     until("the other node to join", || {
         cluster.json(&["node", "list"]).get(1).cloned()
     });
 
-    // Grants are small numbers, so they are no secret.
-    let gets_any = |node: &str| {
+    // A grant is a position in the log, so a node could guess it. Try all that are possible.
+    let can_fetch_configs = |node: &str| {
         block_on(async {
-            let dialer = connections(
+            let dialer = make_dialer(
                 &cluster,
-                &authority(&cluster),
+                &cluster_authority(&cluster),
                 Some(&format!("node/{node}")),
                 LIFETIME,
             );
-            let mut client =
-                AgentServiceClient::new(dialer.connect(&grpc(&cluster), TIMEOUTS).await.unwrap());
+            let mut client = AgentServiceClient::new(
+                dialer.connect(&grpc_url(&cluster), TIMEOUTS).await.unwrap(),
+            );
             for index in 0..60 {
                 let work = ConfigWork {
                     node: node.into(),
@@ -103,11 +111,12 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
             false
         })
     };
-    assert_eq!([gets_any("kong-1"), gets_any("stranger")], [true, false]);
+    assert!(can_fetch_configs("kong-1"));
+    assert!(!can_fetch_configs("other-node"));
 }
 
-/// Two groups; `default` has the secret of [`SET`].
-fn with_secret() -> (Cluster, Daemon) {
+/// Two groups; `default` has the secret of [`SET_SECRET`].
+fn start_with_secret() -> (Cluster, Daemon) {
     let cluster = Cluster::start(1, 1);
     cluster
         .kctl(&[
@@ -117,16 +126,16 @@ fn with_secret() -> (Cluster, Daemon) {
             "request-termination=config.message",
         ])
         .ok();
-    cluster.kctl(&SET).ok();
-    let agent = Daemon::agent(&new_node_in(&cluster, "stranger", "test").1);
+    cluster.kctl(&SET_SECRET).ok();
+    let agent = Daemon::agent(&new_node_in(&cluster, "other-node", "test").1);
     until("the other node to join", || {
         cluster.json(&["node", "list"]).get(1).cloned()
     });
     (cluster, agent)
 }
 
-/// Headers and body of the answer to a gRPC request. Of a stream, what comes at once.
-async fn answer(caller: &Caller, url: &str, method: &str, message: &str) -> String {
+/// The headers and the body of the response to a gRPC request. A stream is read for half a second.
+async fn response_text(caller: &Caller, url: &str, method: &str, message: &str) -> String {
     let Some(answer) = send(caller, url, method, message).await.unwrap() else {
         return String::new();
     };
@@ -147,19 +156,21 @@ async fn answer(caller: &Caller, url: &str, method: &str, message: &str) -> Stri
 fn no_method_or_route_shows_a_secret_to_another_caller() {
     /// Sets field 2 to true: `with_secrets`, where a request has it.
     const WITH_SECRETS: &str = "\0\0\0\0\x02\x10\x01";
-    let (cluster, _agent) = with_secret();
+    let (cluster, _agent) = start_with_secret();
     let caller = |name, role: Option<&[&str]>, subject| Caller {
         name,
-        token: role.map(|role| token(&cluster, &[&["--role"], role].concat())),
-        dialer: connections(&cluster, &authority(&cluster), subject, LIFETIME),
-        may: |_| false,
+        token: role.map(|role| create_token(&cluster, &[&["--role"], role].concat())),
+        dialer: make_dialer(&cluster, &cluster_authority(&cluster), subject, LIFETIME),
+        passes_rule: |_| false,
     };
     let member = cluster.members().remove(0);
-    let url = grpc(&cluster);
+    let url = grpc_url(&cluster);
     let http = member["http"].as_str().unwrap();
+
+    // The request does return the secret to a caller who has the right.
     let owner = caller("owner", Some(&["operator", "--group", "default"]), None);
     assert!(
-        block_on(answer(
+        block_on(response_text(
             &owner,
             &url,
             "kctl.v1.ConfigService/List",
@@ -176,32 +187,34 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
             Some(&["admin", "--group", "test"]),
             None,
         ),
-        caller("node of test", None, Some("node/stranger")),
+        caller("node of test", None, Some("node/other-node")),
     ] {
         let bearer = caller
             .token
             .iter()
             .map(|token| format!("Authorization: Bearer {token}\r\n"))
             .collect::<String>();
-        for row in TABLE
+
+        // Logging out would revoke the token, and the event stream never ends.
+        for rule in TABLE
             .iter()
-            .filter(|row| !row.what.ends_with("/Logout") && row.what != "GET /events")
+            .filter(|rule| !rule.what.ends_with("/Logout") && rule.what != "GET /events")
         {
-            let answers = match row.what.split_once(' ') {
+            let answers = match rule.what.split_once(' ') {
                 Some((_, route)) => {
                     let route = route
                         .replace("nodes/{id}", "nodes/kong-1")
                         .replace(['{', '}'], "");
                     exchange(&caller.dialer, &format!("{http}{route}"), &bearer, "")
                 }
-                None => [EMPTY, WITH_SECRETS]
-                    .map(|message| block_on(answer(&caller, &url, row.what, message)))
+                None => [EMPTY_MESSAGE, WITH_SECRETS]
+                    .map(|message| block_on(response_text(&caller, &url, rule.what, message)))
                     .concat(),
             };
             assert!(
                 !answers.contains("opensesame"),
                 "{} as {}",
-                row.what,
+                rule.what,
                 caller.name
             );
         }
@@ -210,12 +223,12 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
 
 #[test]
 fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
-    let (cluster, _agent) = with_secret();
-    let others = [
+    let (cluster, _agent) = start_with_secret();
+    let other_tokens = [
         &["--role", "viewer"][..],
         &["--role", "admin", "--group", "test"],
     ]
-    .map(|role| token(&cluster, role));
+    .map(|role| create_token(&cluster, role));
     let diff = |token: &str, config: &str| {
         let file = cluster.temp().join("guess.yaml");
         let text = format!(
@@ -232,23 +245,26 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
         ]);
         KctlOutput::from(diff.env("KCTL_TOKEN", token).output().unwrap())
     };
-    // A guess; a change beside the secret, whose plan has a fingerprint; and one that Kong's validator rejects because of it.
+
+    // Three ways in which a diff could reveal the secret: a direct guess; a change of another field,
+    // whose plan has a fingerprint; and a change that Kong rejects because of the secret.
     let configs = [
         "{message: opensesame}",
         "{message: '****', status_code: 418}",
         "{message: '****', body: opensesame}",
     ];
     let answers = || {
-        others
+        other_tokens
             .iter()
             .flat_map(|token| configs.map(|config| format!("{:?}", diff(token, config))))
             .collect::<Vec<_>>()
     };
-    diff(&others[0], configs[0]).fails_with("ROLE_TOO_LOW");
-    diff(&others[0], "{message: '****'}").ok();
-    assert_eq!(diff(&others[0], configs[1]).code, 2);
+    diff(&other_tokens[0], configs[0]).fails_with("ROLE_TOO_LOW");
+    diff(&other_tokens[0], "{message: '****'}").ok();
+    assert_eq!(diff(&other_tokens[0], configs[1]).code, exit_code::FINDINGS);
     let before = answers();
 
+    // Change the secret in Kong. All outputs must stay the same.
     let node = cluster.node("kong-1");
     let entity = cluster
         .entities(&node, "request-termination")
@@ -259,11 +275,11 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
         node["admin"].as_str().unwrap(),
         entity["id"].as_str().unwrap()
     );
-    let changed = request(
+    let response = request(
         reqwest::Method::PATCH,
         &url,
         Some(json!({"config": {"message": "another"}})),
     );
-    assert_eq!(changed.unwrap().0, 200);
+    assert_eq!(response.unwrap().0, 200);
     assert_eq!(answers(), before);
 }

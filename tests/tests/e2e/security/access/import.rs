@@ -1,4 +1,7 @@
-//! A member packs an archive into the release that kctl would make of it, or rejects it.
+//! `ArtifactService/Import`: a REST client uploads an archive, and the member packs it.
+//!
+//! The member runs no Lua, so it reads only simple rockspecs. It must produce the same release as
+//! `kctl plugin pack`, or reject the archive.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +13,7 @@ use serde_json::Value;
 
 use super::rest::Curl;
 
-/// It renames a file and adds a module, so a packer that ignored it would get another digest.
+/// This rockspec renames a file and adds a module, so ignoring it would give another digest.
 const ROCKSPEC: &str = r#"
 local name = "x"
 local revision = 1; local release = "2.0.0"
@@ -40,12 +43,12 @@ fn sources(rockspec: &str) -> Files {
     files
 }
 
-fn zip(dir: &Path, name: &str, files: &Files) -> PathBuf {
+fn write_zip(dir: &Path, name: &str, files: &Files) -> PathBuf {
     std::fs::write(dir.join(name), source_rock(files).unwrap()).unwrap();
     dir.join(name)
 }
 
-fn tar_gz(dir: &Path, name: &str, files: &Files) -> PathBuf {
+fn write_tar_gz(dir: &Path, name: &str, files: &Files) -> PathBuf {
     write_files(&dir.join(name), files);
     let file = format!("{name}.tar.gz");
     assert!(
@@ -64,15 +67,16 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
     let cluster = Cluster::start(1, 1);
     let curl = Curl::new(&cluster, &cluster.leader(), Some("operator"));
     let dir = cluster.temp();
-    let same_as_kctl = |file: &Path| {
-        let (status, imported) = curl.import(
+    let import_and_compare = |file: &Path| {
+        let (status, release) = curl.import(
             file,
             &format!("?filename={}", file.file_name().unwrap().display()),
         );
-        assert_eq!(status, 200, "{file:?}: {imported}");
+        assert_eq!(status, 200, "{file:?}: {release}");
+
         let file = file.to_str().unwrap();
         let rock = dir.join("packed.rock");
-        let packed = cluster.json(&[
+        let pack_report = cluster.json(&[
             "plugin",
             "pack",
             file,
@@ -81,57 +85,69 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
             rock.to_str().unwrap(),
         ]);
         for field in ["plugin", "version", "digest"] {
-            assert_eq!(imported[field], packed[field], "{file}");
+            assert_eq!(release[field], pack_report[field], "{file}");
         }
-        imported
+        release
     };
-    let warns = |imported: &Value, words: &str| imported["warnings"].to_string().contains(words);
+    let has_warning = |release: &Value, expected_text: &str| {
+        release["warnings"].to_string().contains(expected_text)
+    };
 
-    let imported = same_as_kctl(&tar_gz(dir, "repository", &sources(ROCKSPEC)));
-    assert_eq!(imported["version"], "2.0.0");
-    assert!(warns(&imported, "not linted"), "{imported}");
+    let release = import_and_compare(&write_tar_gz(dir, "repository", &sources(ROCKSPEC)));
+    assert_eq!(release["version"], "2.0.0");
+    assert!(has_warning(&release, "not linted"), "{release}");
     assert!(
-        warns(&imported, "not packed: lua-resty-thing ~> 1"),
-        "{imported}"
+        has_warning(&release, "not packed: lua-resty-thing ~> 1"),
+        "{release}"
     );
-    assert!(!warns(&imported, "lua >= 5.1"), "{imported}");
+    assert!(!has_warning(&release, "lua >= 5.1"), "{release}");
+
+    // The same sources as a zip are the same release, which is not stored again.
     assert_eq!(
-        same_as_kctl(&zip(dir, "repository.zip", &sources(ROCKSPEC)))["stored"],
+        import_and_compare(&write_zip(dir, "repository.zip", &sources(ROCKSPEC)))["stored"],
         false
     );
-    same_as_kctl(&TestRock::plugin("source", "1.0.0-1", &[], None).publish(&dir.join("server")));
-
-    // Larger than a gRPC message may be by default.
-    let mut bare = sources("")[..2].to_vec();
-    bare.push(("spec/data".into(), vec![0; 5 << 20]));
-    let bare = zip(dir, "kong-plugin-named-1.0.0.zip", &bare);
-    assert_eq!(same_as_kctl(&bare)["plugin"], "named");
-    assert!(warns(&curl.import(&bare, "").1, "the name x was guessed"));
-    let chosen = curl.import(&bare, "?plugin=chosen&version=7.0").1;
-    assert_eq!(
-        (chosen["plugin"].as_str(), chosen["version"].as_str()),
-        (Some("chosen"), Some("7.0"))
+    import_and_compare(
+        &TestRock::plugin("source", "1.0.0-1", &[], None).publish(&dir.join("server")),
     );
 
-    let computed = ROCKSPEC.replace("\"x\"", "(\"X\"):lower()");
-    let mut built = TestRock::plugin("x", "2.0.0-1", &[], None).files;
-    built.extend(
+    // Without a rockspec, the name comes from the query or the file name, or is guessed. This
+    // archive is also larger than a gRPC message may be by default.
+    let mut bare_plugin = sources("")[..2].to_vec();
+    bare_plugin.push(("spec/data".into(), vec![0; 5 << 20]));
+    let bare_plugin = write_zip(dir, "kong-plugin-named-1.0.0.zip", &bare_plugin);
+    assert_eq!(import_and_compare(&bare_plugin)["plugin"], "named");
+    assert!(has_warning(
+        &curl.import(&bare_plugin, "").1,
+        "the name x was guessed"
+    ));
+
+    let named_release = curl.import(&bare_plugin, "?plugin=chosen&version=7.0").1;
+    assert_eq!(named_release["plugin"].as_str(), Some("chosen"));
+    assert_eq!(named_release["version"].as_str(), Some("7.0"));
+
+    // A built rock has its files in place, so a rockspec that needs Lua only causes a warning.
+    let computed_rockspec = ROCKSPEC.replace("\"x\"", "(\"X\"):lower()");
+    let mut built_files = TestRock::plugin("x", "2.0.0-1", &[], None).files;
+    built_files.extend(
         ["kong/plugins/x/renamed.lua", "helper.lua"].map(|path| (path.into(), b"return 1".into())),
     );
-    built
-        .iter_mut()
-        .for_each(|(path, _)| path.insert_str(0, "lua/"));
-    built.extend([
-        sources(&computed).remove(3),
+    for (path, _) in &mut built_files {
+        path.insert_str(0, "lua/");
+    }
+
+    built_files.extend([
+        sources(&computed_rockspec).pop().unwrap(),
         ("rock_manifest".into(), b"rock_manifest = {}".into()),
     ]);
-    assert!(warns(
-        &same_as_kctl(&zip(dir, "built.all.rock", &built)),
+    assert!(has_warning(
+        &import_and_compare(&write_zip(dir, "built.all.rock", &built_files)),
         "needs Lua to evaluate line 2"
     ));
 
+    // Sources are rejected if their rockspec needs Lua, is ambiguous, or exceeds a limit.
     for rockspec in [
-        computed,
+        computed_rockspec,
         format!("{ROCKSPEC} build.modules.more = 'other/file.lua'"),
         format!("{ROCKSPEC} if true then build = {{}} end"),
         ROCKSPEC.replace("renamed", "\\x72enamed"),
@@ -140,16 +156,16 @@ fn an_import_gives_the_digest_of_kctl_or_an_error() {
         format!("local a = {{}} {} {ROCKSPEC}", "a = {a} ".repeat(10_000)),
         format!("local a = {}", "{".repeat(100_000)),
     ] {
-        let (status, fault) = curl.import(&zip(dir, "unread.zip", &sources(&rockspec)), "");
+        let (status, fault) = curl.import(&write_zip(dir, "unread.zip", &sources(&rockspec)), "");
+        assert_eq!(status, 400, "{rockspec:.900}: {fault}");
         assert_eq!(
-            (status, fault["code"].as_str()),
-            (400, Some("ROCKSPEC_UNREAD")),
+            fault["code"].as_str(),
+            Some("ROCKSPEC_UNREAD"),
             "{rockspec:.900}: {fault}"
         );
     }
+
     let (status, fault) = curl.import(&dir.join("repository/other/file.lua"), "");
-    assert_eq!(
-        (status, fault["code"].as_str()),
-        (400, Some("NOT_AN_ARCHIVE"))
-    );
+    assert_eq!(status, 400);
+    assert_eq!(fault["code"].as_str(), Some("NOT_AN_ARCHIVE"));
 }

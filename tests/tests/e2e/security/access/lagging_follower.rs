@@ -1,4 +1,7 @@
-//! A follower that lags behind knows a new token all the same, and strangers cannot use that to load the leader.
+//! A follower that does not know a token catches up with the leader before it rejects it.
+//!
+//! So a new token works at once on every member. The catch-ups are rate-limited, so that invalid
+//! tokens cannot overload the leader.
 
 use std::fmt::Debug;
 use std::fs;
@@ -20,14 +23,14 @@ use kctl_tests::until;
 use kctl_tests::web::{block_on, status};
 use tokio::task::JoinSet;
 
-use super::{TIMEOUTS, authority, connections, token};
+use super::{TIMEOUTS, cluster_authority, create_token, make_dialer};
 
-const QUESTIONS: &str = "kctl_raft_catch_ups_total";
+const CATCH_UPS_METRIC: &str = "kctl_raft_catch_ups_total";
 
-/// A fourth member, which gets its entries through a relay.
+/// A fourth member, which gets its Raft entries through a relay that the test can cut.
 struct Follower {
     file: MemberFile,
-    entries: Relay,
+    relay: Relay,
     _process: Daemon,
 }
 
@@ -35,46 +38,44 @@ impl Follower {
     fn join(cluster: &Cluster) -> Self {
         let file = cluster.waiting_member(4, &cluster.leader()["grpc"].to_string());
         let config = fs::read_to_string(&file.path).unwrap();
+        // The last URL in the file is the Raft address that the member advertises.
         let (before, raft) = config.rsplit_once("https://").unwrap();
-        let entries = Relay::to(raft.trim_end().trim_end_matches('"')).unwrap();
-        fs::write(
-            &file.path,
-            format!("{before}https://{}\"\n", entries.address),
-        )
-        .unwrap();
+        let relay = Relay::to(raft.trim_end().trim_end_matches('"')).unwrap();
+        fs::write(&file.path, format!("{before}https://{}\"\n", relay.address)).unwrap();
 
         let follower = Self {
             _process: Daemon::member(&file.path),
             file,
-            entries,
+            relay,
         };
         until("the fourth member to vote", || {
             (cluster.try_json(&["cluster", "members"])?[3]["role"] == "voter").then_some(())
         });
         until("it to know the administrator", || {
-            cluster.metric(&follower.file.http, QUESTIONS)
+            cluster.metric(&follower.file.http, CATCH_UPS_METRIC)
         });
         follower
     }
 
-    /// Lets `ask` use a token whose entry arrives only after the follower has asked the leader.
-    fn lags<T: Send + Debug>(
+    /// Creates a token while the relay is cut, and passes it to `send_request`. Reconnects the relay
+    /// only after the follower has begun to catch up. Returns the result of the request.
+    fn request_with_delayed_token<T: Send + Debug>(
         &self,
         cluster: &Cluster,
-        create: impl Fn() -> String,
-        ask: impl Fn(&str) -> T + Sync,
+        create_new_token: impl Fn() -> String,
+        send_request: impl Fn(&str) -> T + Sync,
     ) -> T {
-        self.entries.cut();
-        let token = create();
-        let asked = cluster.metric(&self.file.http, QUESTIONS);
-        let has_asked = || cluster.metric(&self.file.http, QUESTIONS) > asked;
+        self.relay.cut();
+        let token = create_new_token();
+        let catch_ups_before = cluster.metric(&self.file.http, CATCH_UPS_METRIC);
+        let has_asked = || cluster.metric(&self.file.http, CATCH_UPS_METRIC) > catch_ups_before;
 
         let answer = std::thread::scope(|threads| {
-            let answer = threads.spawn(|| ask(&token));
+            let answer = threads.spawn(|| send_request(&token));
             until("the follower to ask the leader", || {
                 (answer.is_finished() || has_asked()).then_some(())
             });
-            self.entries.mend();
+            self.relay.mend();
             answer.join().unwrap()
         });
         assert!(has_asked(), "the follower answered by itself: {answer:?}");
@@ -87,8 +88,8 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
     let cluster = Cluster::start(3, 1);
     let follower = Follower::join(&cluster);
     let MemberFile { grpc, http, .. } = &follower.file;
-    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
-    let viewer = || token(&cluster, &["--role", "viewer"]);
+    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let create_viewer_token = || create_token(&cluster, &["--role", "viewer"]);
     let get = |token: &str| {
         block_on(status(
             &dialer,
@@ -98,7 +99,10 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         ))
     };
 
-    assert_eq!(follower.lags(&cluster, viewer, get), 200);
+    assert_eq!(
+        follower.request_with_delayed_token(&cluster, create_viewer_token, get),
+        200
+    );
 
     let log_in = |token: &str| {
         let mut login = cluster.command(&["auth", "login", grpc, "--token", token]);
@@ -107,9 +111,12 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
             .stdin(Stdio::null());
         KctlOutput::from(login.output().unwrap())
     };
-    follower.lags(&cluster, viewer, log_in).ok();
+    follower
+        .request_with_delayed_token(&cluster, create_viewer_token, log_in)
+        .ok();
 
-    let for_nodes = || text(&cluster.json(&["node", "token", "create"]), "token").to_owned();
+    let create_join_token =
+        || text(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
         let node = "pod".into();
         let group = "default".into();
@@ -130,49 +137,53 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
                 .map_err(|status| Fault::from_status(&status).0.code)
         })
     };
-    assert_eq!(follower.lags(&cluster, for_nodes, boot), Ok::<(), Code>(()));
+    assert_eq!(
+        follower.request_with_delayed_token(&cluster, create_join_token, boot),
+        Ok::<(), Code>(())
+    );
 
     // A follower that gets no entries at all says that it cannot tell.
-    follower.entries.cut();
-    assert_eq!(get(&viewer()), 503);
+    follower.relay.cut();
+    assert_eq!(get(&create_viewer_token()), 503);
 }
 
 #[test]
-fn unknown_tokens_cause_at_most_ten_questions_a_second() {
+fn unknown_tokens_cause_at_most_ten_catch_ups_a_second() {
     let cluster = Cluster::start(3, 1);
     let http = text(&cluster.follower(), "http").to_owned();
-    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
-    let pin = token(&cluster, &["--role", "viewer"])
+    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let pin = create_token(&cluster, &["--role", "viewer"])
         .parse::<Token>()
         .unwrap()
         .pin();
-    let begun = Instant::now();
-    let before = cluster.metric(&http, QUESTIONS).unwrap();
+    let started_at = Instant::now();
+    let before = cluster.metric(&http, CATCH_UPS_METRIC).unwrap();
 
+    // 40 clients try 10 different invalid tokens each.
     let answers = block_on(async {
-        let mut strangers = JoinSet::new();
-        for stranger in 0..40 {
+        let mut clients = JoinSet::new();
+        for client in 0..40 {
             let dialer = dialer.clone();
             let url = format!("{http}/api/v1/status");
-            strangers.spawn(async move {
+            clients.spawn(async move {
                 let mut answers = Vec::new();
                 for attempt in 0..10 {
-                    let mut secret = [stranger; 30];
+                    let mut secret = [client; 30];
                     secret[0] = attempt;
-                    let unknown = Token::new(secret, pin, Vec::new()).to_string();
-                    answers.push(status(&dialer, Some(&unknown), "GET", &url).await);
+                    let unknown_token = Token::new(secret, pin, Vec::new()).to_string();
+                    answers.push(status(&dialer, Some(&unknown_token), "GET", &url).await);
                 }
                 answers
             });
         }
-        strangers.join_all().await.concat()
+        clients.join_all().await.concat()
     });
 
-    let questions = cluster.metric(&http, QUESTIONS).unwrap() - before;
-    let allowed = 1 + u64::try_from(begun.elapsed().as_millis() / 100).unwrap();
+    let catch_ups = cluster.metric(&http, CATCH_UPS_METRIC).unwrap() - before;
+    let limit = 1 + u64::try_from(started_at.elapsed().as_millis() / 100).unwrap();
     assert_eq!(answers, [401; 400]);
     assert!(
-        (10..=allowed).contains(&questions),
-        "{questions} questions, at most {allowed} are allowed"
+        (10..=limit).contains(&catch_ups),
+        "{catch_ups} catch-ups, at most {limit} are allowed"
     );
 }

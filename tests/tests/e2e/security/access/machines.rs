@@ -1,4 +1,5 @@
-//! A certificate counts only for the installation that it was issued to, and only while that belongs to the cluster.
+//! The certificates of nodes. Each is valid only for the agent installation that it was issued to,
+//! and only while that node belongs to the cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,13 +17,14 @@ use kctl_tests::process::kill;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
 
-use super::{Caller, TIMEOUTS, authority, call, connections};
+use super::{Caller, TIMEOUTS, call, cluster_authority, make_dialer};
+use crate::fixtures::exit_code;
 
-pub fn grpc(cluster: &Cluster) -> String {
+pub fn grpc_url(cluster: &Cluster) -> String {
     cluster.members()[0]["grpc"].as_str().unwrap().to_owned()
 }
 
-pub fn join_token(cluster: &Cluster) -> String {
+pub fn create_join_token(cluster: &Cluster) -> String {
     cluster.json(&["node", "token", "create"])["token"]
         .as_str()
         .unwrap()
@@ -34,40 +36,37 @@ fn start_with_token(cluster: &Cluster, node: &serde_json::Value) -> Daemon {
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(
         &config,
-        format!("join_token = {:?}\n{text}", join_token(cluster)),
+        format!("join_token = {:?}\n{text}", create_join_token(cluster)),
     )
     .unwrap();
     Daemon::agent(&config)
 }
 
-/// Whether the holder of the certificate is kept from both secrets and renewal.
+/// Whether the member rejects the certificate as revoked, both for secrets and for a renewal.
 fn is_revoked(cluster: &Cluster, material: &Material) -> bool {
     let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(material.clone()).unwrap());
-    let caller = Caller {
-        name: "",
-        token: None,
-        dialer,
-        may: |_| false,
-    };
+    let caller = Caller::without_token(dialer);
     [
         "kctl.agent.v1.AgentService/FetchConfigs",
         "kctl.v1.AuthService/Renew",
     ]
     .iter()
-    .all(|method| block_on(call(&caller, &grpc(cluster), method)) == "CERTIFICATE_REVOKED")
+    .all(|method| block_on(call(&caller, &grpc_url(cluster), method)) == "CERTIFICATE_REVOKED")
 }
 
 #[test]
-fn a_second_installation_and_a_decommissioned_node_get_nothing() {
+fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoked() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
-    let state = Path::new(node["agent_dir"].as_str().unwrap());
-    let own = Material::load(&state.join("certificates"))
+    let state_dir = Path::new(node["agent_dir"].as_str().unwrap());
+    let certificates = Material::load(&state_dir.join("certificates"))
         .unwrap()
         .unwrap();
-    let token = join_token(&cluster).parse().unwrap();
+
+    // Another machine gets a certificate under the name of the registered node.
+    let token = create_join_token(&cluster).parse().unwrap();
     let subject = "node/kong-1".parse().unwrap();
-    let second = block_on(certify(
+    let second_certificates = block_on(certify(
         Arc::new(Tcp),
         &token,
         &subject,
@@ -75,17 +74,14 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
         "second".into(),
     ))
     .unwrap();
-    assert!(is_revoked(&cluster, &second));
-    assert!(!is_revoked(&cluster, &own));
+    assert!(is_revoked(&cluster, &second_certificates));
+    assert!(!is_revoked(&cluster, &certificates));
 
-    assert_eq!(
-        cluster
-            .kctl(&["node", "decommission", "kong-1", "--yes", "-m", "sold"])
-            .code,
-        0
-    );
+    cluster
+        .kctl(&["node", "decommission", "kong-1", "--yes", "-m", "sold"])
+        .ok();
     until("the certificate to be revoked", || {
-        is_revoked(&cluster, &own).then_some(())
+        is_revoked(&cluster, &certificates).then_some(())
     });
 
     // With an empty ledger, the machine looks like a new node.
@@ -93,13 +89,14 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
     until("the agent to end", || {
         (cluster.node("kong-1")["agent_pid"] == 0).then_some(())
     });
-    std::fs::remove_file(state.join("ledger")).unwrap();
+    std::fs::remove_file(state_dir.join("ledger")).unwrap();
     let agent = Daemon::agent(&agent_config(&node));
     until("the member to reject the agent", || {
         let log = std::fs::read_to_string(cluster.dir.join("log/member-1.log")).unwrap();
         log.contains("CERTIFICATE_REVOKED").then_some(())
     });
 
+    // Only a new join token lets it in again.
     drop(agent);
     let _agent = start_with_token(&cluster, &node);
     until("the node to join again", || {
@@ -110,16 +107,17 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
 #[test]
 fn one_use_of_a_token_certifies_one_node() {
     let cluster = Cluster::start(1, 1);
-    let token = join_token(&cluster);
+    let token = create_join_token(&cluster);
     let (_, request) = new_key().unwrap();
-    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
-    let ask = |subject: &str, request: &[u8]| {
+    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let request_certificate = |subject: &str, request: &[u8]| {
         let token = token.clone();
         let subject = subject.to_owned();
         let request = request.to_vec();
         block_on(async {
-            let mut client =
-                AuthServiceClient::new(dialer.connect(&grpc(&cluster), TIMEOUTS).await.unwrap());
+            let mut client = AuthServiceClient::new(
+                dialer.connect(&grpc_url(&cluster), TIMEOUTS).await.unwrap(),
+            );
             let answer = client
                 .certify(CertifyRequest {
                     token,
@@ -133,35 +131,42 @@ fn one_use_of_a_token_certifies_one_node() {
                 .map_err(|status| Fault::from_status(&status).0.code)
         })
     };
-    assert_eq!(ask("node/a", b"no request"), Err(Code::CERTIFICATE_INVALID));
-    assert_eq!(ask("node/a", &request), Ok(()));
     assert_eq!(
-        ask("node/a", &request),
+        request_certificate("node/a", b"no request"),
+        Err(Code::CERTIFICATE_INVALID)
+    );
+    assert_eq!(request_certificate("node/a", &request), Ok(()));
+    assert_eq!(
+        request_certificate("node/a", &request),
         Ok(()),
         "a retry after a lost answer"
     );
-    assert_eq!(ask("node/b", &request), Err(Code::TOKEN_USED));
+    assert_eq!(
+        request_certificate("node/b", &request),
+        Err(Code::TOKEN_USED)
+    );
 }
 
 #[test]
-fn retiring_an_authority_locks_an_absent_node_out_only_by_force_and_a_token_brings_it_back() {
+fn retiring_the_authority_of_an_absent_node_needs_force_and_a_new_join_token() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    let away = cluster.node("kong-2");
-    kill(&away["agent_pid"]);
-    assert_eq!(cluster.kctl(&["cluster", "ca", "rotate"]).code, 0);
-    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
-    assert!(ran.code == 6, "{ran:?}");
-    assert!(ran.err.contains("from node/kong-2\n"), "{ran:?}");
-    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire", "--force"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let absent_node = cluster.node("kong-2");
+    kill(&absent_node["agent_pid"]);
+    cluster.kctl(&["cluster", "ca", "rotate"]).ok();
+    let output = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
+    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
+    assert!(output.err.contains("from node/kong-2\n"), "{output:?}");
+    cluster
+        .kctl(&["cluster", "ca", "rotate", "--retire", "--force"])
+        .ok();
 
     until("the member to trust one authority", || {
-        let own = Material::load(&cluster.dir.join("members/1/data/certificates")).unwrap()?;
-        (own.trusted.matches("BEGIN").count() == 1).then_some(())
+        let certificates =
+            Material::load(&cluster.dir.join("members/1/data/certificates")).unwrap()?;
+        (certificates.trusted.matches("BEGIN").count() == 1).then_some(())
     });
-    let _agent = start_with_token(&cluster, &away);
-    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let _agent = start_with_token(&cluster, &absent_node);
+    cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).ok();
     let tokens = cluster.json(&["auth", "token", "list"]);
     assert!(
         tokens

@@ -17,7 +17,7 @@ use kctl_tests::web::{self, block_on};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
-use super::{Caller, TIMEOUTS, authority, connections, expected, token};
+use super::{Caller, TIMEOUTS, cluster_authority, create_token, make_dialer, should_have_access};
 
 const JSON: &str = "Content-Type: application/json";
 
@@ -30,7 +30,7 @@ pub struct Curl<'a> {
 
 impl<'a> Curl<'a> {
     pub fn new(cluster: &'a Cluster, member: &Value, role: Option<&str>) -> Self {
-        let token = role.map(|role| token(cluster, &["--role", role, "--name", "script"]));
+        let token = role.map(|role| create_token(cluster, &["--role", role, "--name", "script"]));
         let curl = Self {
             cluster,
             url: format!("{}/api/v1", member["http"].as_str().unwrap()),
@@ -96,7 +96,7 @@ impl<'a> Curl<'a> {
     }
 }
 
-fn package(cluster: &Cluster, name: &str) -> Package {
+fn build_package(cluster: &Cluster, name: &str) -> Package {
     load(
         &plugins::good(cluster.temp(), name, "1.0.0"),
         &LoadOptions::default(),
@@ -105,7 +105,8 @@ fn package(cluster: &Cluster, name: &str) -> Package {
     .unwrap()
 }
 
-fn code((status, answer): (u16, Value)) -> (u16, String) {
+/// Reduces a response to its HTTP status and kctl's error code.
+fn status_and_code((status, answer): (u16, Value)) -> (u16, String) {
     (
         status,
         answer["code"].as_str().unwrap_or_default().to_owned(),
@@ -117,16 +118,18 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
     let cluster = Cluster::start(3, 2);
     let follower = cluster.follower();
     let curl = Curl::new(&cluster, &follower, Some("operator"));
-    let package = package(&cluster, "curled");
+    let package = build_package(&cluster, "curled");
     let file = cluster.temp().join("curled.rock");
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
 
     let (status, release) = curl.import(&file, "");
+    assert_eq!(status, 200, "{release}");
     assert_eq!(
-        (status, &release["digest"]),
-        (200, &json!(package.digest().to_string())),
+        release["digest"],
+        json!(package.digest().to_string()),
         "{release}"
     );
+
     let install = json!({
         "plugin": release["plugin"], "version": release["version"], "digest": release["digest"],
         "target": { "all_nodes": true }, "policy": { "waves": ["1", "100%"], "pause_after": ["1"] },
@@ -135,16 +138,20 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
         .as_str()
         .unwrap()
         .to_owned();
-    let (status, busy) = code(curl.post("PluginService/Install", &install));
-    assert_eq!((status, busy.as_str()), (409, "PLUGIN_BUSY"));
-    let mut repeated = install;
-    repeated["request_id"] = json!(id);
+
+    // A second install conflicts, unless it has the same request id.
+    let (status, code) = status_and_code(curl.post("PluginService/Install", &install));
+    assert_eq!(status, 409);
+    assert_eq!(code.as_str(), "PLUGIN_BUSY");
+    let mut repeated_install = install;
+    repeated_install["request_id"] = json!(id);
     assert_eq!(
-        curl.call("PluginService/Install", &repeated)["operation"]["id"],
+        curl.call("PluginService/Install", &repeated_install)["operation"]["id"],
         id
     );
 
-    let last = block_on(async {
+    // Follow the operation over gRPC, and resume it over REST when it pauses.
+    let final_state = block_on(async {
         let (dialer, bearer) = administrator(&cluster.dir).unwrap();
         let channel = dialer
             .connect(follower["grpc"].as_str().unwrap(), TIMEOUTS)
@@ -158,17 +165,18 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
             .into_inner();
         while views.message().await.unwrap().unwrap().phase != "Paused" {}
         curl.call("OperationService/Resume", &json!({ "id": id }));
-        let mut last = None;
+        let mut final_state = None;
         while let Some(view) = views.message().await.unwrap() {
-            last = Some(view);
+            final_state = Some(view);
         }
-        last.unwrap()
+        final_state.unwrap()
     });
-    assert_eq!(last.phase, "Succeeded");
+    assert_eq!(final_state.phase, "Succeeded");
     assert_eq!(
         cluster.loaded_on("curled"),
         [Some("1.0.0".to_owned()), Some("1.0.0".to_owned())]
     );
+
     let audit = curl.call("ClusterService/Audit", &json!({ "operation": id }));
     assert!(
         audit["records"][0]["who"]
@@ -178,14 +186,17 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
         "{audit}"
     );
 
-    let watched = curl.post("OperationService/Watch", &json!({ "id": id }));
-    assert_eq!(watched, (200, json!({ "result": last })));
-    let late = curl.post(
+    let response = curl.post("OperationService/Watch", &json!({ "id": id }));
+    assert_eq!(response, (200, json!({ "result": final_state })));
+    // A request without a request id gets one, also in a nested message. So this fails only because
+    // the operation has ended.
+    let (status, answer) = curl.post(
         "OperationService/Retry",
         &json!({ "step_in": { "id": id } }),
     );
-    assert_eq!(late.0, 409, "a nested request gets an id too: {}", late.1);
+    assert_eq!(status, 409, "{answer}");
 
+    // Each GET route answers like its method.
     for (path, method, request) in [
         ("status", "ClusterService/Status", json!({})),
         ("nodes", "NodeService/List", json!({})),
@@ -208,10 +219,11 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
 fn streams_carry_files_in_both_directions_and_end_with_their_error() {
     let cluster = Cluster::start(3, 1);
     let curl = Curl::new(&cluster, &cluster.follower(), Some("operator"));
-    let package = package(&cluster, "streamed");
+    let package = build_package(&cluster, "streamed");
     let artifact = package.to_artifact();
     let digest = package.digest().to_string();
 
+    // A request stream is a JSON array of messages.
     let header = json!({ "plugin": "streamed", "version": "1.0.0", "digest": digest, "size": artifact.len() });
     let chunks = artifact
         .chunks(1000)
@@ -223,18 +235,24 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
         curl.call("ArtifactService/Upload", &messages)["stored"],
         true
     );
-    let asked = json!({ "digest": digest }).to_string();
+
+    let request = json!({ "digest": digest }).to_string();
     assert_eq!(
-        curl.text("ArtifactService/Download", &["-H", JSON, "-d", &asked])
+        curl.text("ArtifactService/Download", &["-H", JSON, "-d", &request])
             .as_bytes(),
         artifact
     );
+
     // The error quotes the id, and must still fit into the headers from the leader.
     for id in ["none".to_owned(), "x".repeat(40_000), "ü".repeat(40_000)] {
         let unknown = curl.post("OperationService/Watch", &json!({ "id": id }));
-        assert_eq!(code(unknown), (404, "OPERATION_NOT_FOUND".into()));
+        assert_eq!(
+            status_and_code(unknown),
+            (404, "OPERATION_NOT_FOUND".into())
+        );
     }
 
+    // A response stream has one message a line. Logging out ends it with an error.
     let mut watch = curl.command("ClusterService/WatchStatus", &["-X", "POST"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
@@ -246,17 +264,17 @@ fn streams_carry_files_in_both_directions_and_end_with_their_error() {
 }
 
 #[test]
-fn the_rows_of_the_grpc_methods_decide() {
+fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
     let cluster = Cluster::start(3, 1);
-    let own = authority(&cluster);
+    let own_authority = cluster_authority(&cluster);
     let member = cluster.follower();
     let [anonymous, viewer, operator] =
         [None, Some("viewer"), Some("operator")].map(|role| Curl::new(&cluster, &member, role));
 
     // Only the last byte exceeds the limit. The member closes the connection then, and curl would fail to send more.
-    let barely = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
-    let (status, answer) = anonymous.post("AuthService/Certify", &barely);
-    assert!(status == 413, "{answer}");
+    let just_too_large = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
+    let (status, answer) = anonymous.post("AuthService/Certify", &just_too_large);
+    assert_eq!(status, 413, "{answer}");
     assert!(
         answer["message"]
             .as_str()
@@ -264,47 +282,51 @@ fn the_rows_of_the_grpc_methods_decide() {
             .contains("limit is 65536 bytes"),
         "{answer}"
     );
+
     let large = json!({ "token": "x".repeat(100 << 10) });
     assert_eq!(
-        code(operator.post("AuthService/Certify", &large)),
+        status_and_code(operator.post("AuthService/Certify", &large)),
         (413, "RESOURCE_EXHAUSTED".into())
     );
     assert_eq!(
-        code(viewer.post("GroupService/Set", &json!({ "hold": "hold" }))),
+        status_and_code(viewer.post("GroupService/Set", &json!({ "hold": "hold" }))),
         (403, "ROLE_TOO_LOW".into())
     );
+
     let signers = json!({ "no_signers": true });
     assert_eq!(
-        code(operator.post("GroupService/Set", &signers)),
+        status_and_code(operator.post("GroupService/Set", &signers)),
         (403, "ROLE_TOO_LOW".into()),
         "the handler decides"
     );
 
-    let caller = |name, token: &Option<String>, subject, may| Caller {
+    let caller = |name, token: &Option<String>, subject, passes_rule| Caller {
         name,
         token: token.clone(),
-        dialer: connections(&cluster, &own, subject, LIFETIME),
-        may,
+        dialer: make_dialer(&cluster, &own_authority, subject, LIFETIME),
+        passes_rule,
     };
     let callers = [
         caller("anonymous", &None, None, |_| false),
-        caller("viewer", &viewer.token, None, |row| {
-            row.role == Some(Role::Viewer)
+        caller("viewer", &viewer.token, None, |rule| {
+            rule.role == Some(Role::Viewer)
         }),
-        caller("operator", &operator.token, None, |row| {
-            row.role.is_some_and(|role| role <= Role::Operator)
+        caller("operator", &operator.token, None, |rule| {
+            rule.role.is_some_and(|role| role <= Role::Operator)
         }),
-        caller("agent", &None, Some("node/kong-1"), |row| row.nodes),
+        caller("agent", &None, Some("node/kong-1"), |rule| rule.nodes),
     ];
     let mut methods: Vec<_> = TABLE
         .iter()
-        .filter_map(|row| Some((row.what.strip_prefix("kctl.v1.")?, row)))
+        .filter_map(|rule| Some((rule.what.strip_prefix("kctl.v1.")?, rule)))
         .collect();
+
+    // Logging out revokes the caller's token, so it comes last.
     methods.sort_by_key(|(method, _)| method.ends_with("/Logout"));
-    // It rejects the empty token in the request itself.
+    // Certify is open to all, but then rejects the empty token in the request itself.
     methods.retain(|(method, _)| *method != "AuthService/Certify");
-    let mut wrong = Vec::new();
-    for (method, row) in methods {
+    let mut mismatches = Vec::new();
+    for (method, rule) in methods {
         for caller in &callers {
             let url = format!("{}/{method}", anonymous.url);
             let answer = block_on(web::status(
@@ -313,12 +335,11 @@ fn the_rows_of_the_grpc_methods_decide() {
                 "POST",
                 &url,
             ));
-            if [401, 403].contains(&answer) == expected(row, caller)
-                || !(200..500).contains(&answer)
-            {
-                wrong.push(format!("{method} as {}: {answer}", caller.name));
+            let has_access = ![401, 403].contains(&answer);
+            if has_access != should_have_access(rule, caller) || !(200..500).contains(&answer) {
+                mismatches.push(format!("{method} as {}: {answer}", caller.name));
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }

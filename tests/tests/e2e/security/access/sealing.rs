@@ -1,4 +1,7 @@
-//! The sealing key: members check it, and it can be added and changed while the cluster runs.
+//! The sealing key, with which members encrypt the secrets that they store.
+//!
+//! A key file may hold several keys. The cluster switches to the first one once every member has
+//! it first, so the key can be added and changed by a rolling restart.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +12,9 @@ use kctl_tests::daemon::{Daemon, MemberFile, Workstation, prepend};
 use kctl_tests::process::stop;
 use kctl_tests::until;
 
-/// Writes a file with one key for each digit.
+use crate::fixtures::output::wait_for_status;
+
+/// Writes a key file with one key for each hex digit. Returns the setting that names the file.
 fn write_keys(file: &Path, digits: &str) -> String {
     let lines: String = digits
         .chars()
@@ -36,14 +41,14 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     let mut members: [Option<Daemon>; 3] = Default::default();
     let mut restart = |id: usize| {
         match members[id - 1].take() {
-            Some(running) => drop(running),
+            Some(process) => drop(process),
             None => stop(&cluster.members()[id - 1]["pid"]),
         }
         members[id - 1]
             .insert(Daemon::member(&cluster.member_config(id as u64)))
             .until_said("member is up");
     };
-    let changed = || {
+    let wait_for_key_change = || {
         let logs = [1, 2, 3].map(|id| cluster.member_config(id).with_extension("log"));
         let has_changed = |log| {
             fs::read_to_string(log)
@@ -54,22 +59,21 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
             logs.iter().all(has_changed).then_some(())
         });
     };
-    (1..=3).for_each(|id| prepend(&cluster.member_config(id), &setting));
 
+    for id in 1..=3 {
+        prepend(&cluster.member_config(id), &setting);
+    }
+
+    // Add key a. Until all members have it, the status names those that do not.
     restart(1);
-    until("the warning", || {
-        cluster
-            .kctl(&["status"])
-            .out
-            .contains("have it first: 2, 3")
-            .then_some(())
-    });
+    wait_for_status(&cluster, "have it first: 2, 3");
     (2..=3).for_each(&mut restart);
-    changed();
+    wait_for_key_change();
 
+    // Put key b in front of a, and then drop a.
     write_keys(&file, "ba");
     (1..=3).for_each(&mut restart);
-    changed();
+    wait_for_key_change();
     write_keys(&file, "b");
     (1..=3).for_each(&mut restart);
 
@@ -82,6 +86,8 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
             .then_some(())
     });
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
+
+    // The former key no longer starts a member.
     members[0].take();
     write_keys(&file, "a");
     Daemon::member(&cluster.member_config(1)).fails_with("SEALING_KEY_WRONG");
@@ -89,31 +95,47 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
 
 #[test]
 fn a_member_without_the_key_neither_joins_nor_starts() {
-    let desk = Workstation::default();
-    let own = desk.dir().join("own.key");
-    let other = desk.dir().join("other.key");
-    let first = MemberFile::write(desk.dir(), 1, "https", &write_keys(&own, "a"));
-    let running = Daemon::member(&first.path);
-    desk.login(&first);
-    let line = desk.kctl(&["cluster", "token", "create"]).ok();
+    let workstation = Workstation::default();
+    let first_key_file = workstation.dir().join("own.key");
+    let second_key_file = workstation.dir().join("other.key");
+    let first = MemberFile::write(
+        workstation.dir(),
+        1,
+        "https",
+        &write_keys(&first_key_file, "a"),
+    );
+    let process = Daemon::member(&first.path);
+    workstation.login(&first);
+    let line = workstation.kctl(&["cluster", "token", "create"]).ok();
     let token = format!("join_token = {:?}", line.split_whitespace().last().unwrap());
-    let second = MemberFile::write(desk.dir(), 2, "https", &token);
-    let voters = || {
-        desk.kctl(&["cluster", "members"])
+    let second = MemberFile::write(workstation.dir(), 2, "https", &token);
+    let voter_count = || {
+        workstation
+            .kctl(&["cluster", "members"])
             .ok()
             .matches("voter")
             .count()
     };
 
+    // Neither without a key nor with another one can it join: the list has a header and one member.
     Daemon::member(&second.path).fails_with("SEALING_KEY_WRONG");
-    prepend(&second.path, &write_keys(&other, "b"));
+    prepend(&second.path, &write_keys(&second_key_file, "b"));
     Daemon::member(&second.path).fails_with("SEALING_KEY_WRONG");
-    assert_eq!(desk.kctl(&["cluster", "members"]).ok().lines().count(), 2);
-    write_keys(&other, "a");
-    let _joined = Daemon::member(&second.path);
-    until("the second voter", || (voters() == 2).then_some(()));
+    assert_eq!(
+        workstation
+            .kctl(&["cluster", "members"])
+            .ok()
+            .lines()
+            .count(),
+        2
+    );
 
-    drop(running);
+    write_keys(&second_key_file, "a");
+    let _joined = Daemon::member(&second.path);
+    until("the second voter", || (voter_count() == 2).then_some(()));
+
+    // A member that loses its key does not start again.
+    drop(process);
     let text = fs::read_to_string(&first.path).unwrap();
     fs::write(
         &first.path,

@@ -1,4 +1,5 @@
-//! The tokens of administrators, and where no token may appear.
+//! People's tokens: the first administrator's login, contexts, the dashboard's session, and the
+//! places in which no token may appear.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,31 +15,35 @@ use kctl_tests::until;
 use kctl_tests::web::{block_on, exchange, status};
 use serde_json::Value;
 
-use super::machines::grpc;
-use super::{authority, connections, token};
+use super::machines::grpc_url;
+use super::{cluster_authority, create_token, make_dialer};
+use crate::fixtures::exit_code;
+use crate::fixtures::output::assert_contains;
 
 #[test]
 fn an_empty_file_gets_a_token_for_exactly_one_login() {
     let cluster = Cluster::start(1, 1);
+    // An empty file asks the member for a new token, which is good only for logging in.
     let file = cluster.dir.join("members/1/data/admin-token");
     fs::write(&file, "").unwrap();
     let token = until("a token that the cluster knows", || {
         let token = fs::read_to_string(&file)
             .ok()
             .filter(|text| !text.is_empty())?;
-        let asked = cluster
+        let whoami = cluster
             .command(&["auth", "whoami"])
             .env("KCTL_TOKEN", &token)
             .output()
             .unwrap();
-        asked.status.success().then_some(token)
+        whoami.status.success().then_some(token)
     });
     let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
-    let created = KctlOutput::from(create.env("KCTL_TOKEN", &token).output().unwrap());
-    assert!(created.err.contains("TOKEN_WRONG_PURPOSE"), "{created:?}");
+    let output = KctlOutput::from(create.env("KCTL_TOKEN", &token).output().unwrap());
+    assert!(output.err.contains("TOKEN_WRONG_PURPOSE"), "{output:?}");
 
+    // Of four concurrent logins, one succeeds.
     let logins = ["a", "b", "c", "d"].map(|name| {
-        let mut login = cluster.command(&["auth", "login", &grpc(&cluster), "--token", &token]);
+        let mut login = cluster.command(&["auth", "login", &grpc_url(&cluster), "--token", &token]);
         login
             .env("KCTL_CONFIG", cluster.temp().join(name))
             .stderr(Stdio::null())
@@ -47,7 +52,8 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
     });
     let mut codes = logins.map(|mut login| login.wait().unwrap().code().unwrap());
     codes.sort_unstable();
-    assert_eq!(codes, [0, 4, 4, 4]);
+    assert_eq!(codes[0], exit_code::SUCCESS);
+    assert_eq!(codes[1..], [exit_code::DENIED; 3]);
 }
 
 #[test]
@@ -57,58 +63,68 @@ fn a_restarted_member_does_not_call_the_newest_token_unknown() {
     let leader = cluster.leader();
     let (dialer, _) = administrator(&cluster.dir).unwrap();
     let url = format!("{}/metrics", leader["http"].as_str().unwrap());
-    let newest = token(&cluster, &["--role", "viewer"]);
+    let newest = create_token(&cluster, &["--role", "viewer"]);
     for member in &members {
         kill(&member["pid"]);
     }
 
     let start =
         |member: &Value| Daemon::member(&cluster.member_config(member["id"].as_u64().unwrap()));
-    let ask = || block_on(status(&dialer, Some(&newest), "GET", &url));
-    let alone = start(&leader);
-    alone.until_said("member is up");
-    assert!(matches!(ask(), 200 | 503), "{}", ask());
+    let request_status = || block_on(status(&dialer, Some(&newest), "GET", &url));
+
+    // Without a quorum the member may not know the token yet. It must not answer 401 then.
+    let first_member = start(&leader);
+    first_member.until_said("member is up");
+    assert!(
+        matches!(request_status(), 200 | 503),
+        "{}",
+        request_status()
+    );
 
     let _others: Vec<_> = members
         .iter()
         .filter(|member| member["id"] != leader["id"])
         .map(start)
         .collect();
-    until("the token to count", || (ask() == 200).then_some(()));
+    until("the token to count", || {
+        (request_status() == 200).then_some(())
+    });
 }
 
 #[test]
 fn no_token_is_in_a_log_a_store_or_a_backup() {
     let cluster = Cluster::start(1, 1);
-    let person = token(&cluster, &["--role", "admin"]);
+    let admin_token = create_token(&cluster, &["--role", "admin"]);
     let (_, config) = new_node(&cluster, "kong-9");
     let text = fs::read_to_string(&config).unwrap();
-    let join = text.split('"').nth(1).unwrap();
+    let join_token = text.split('"').nth(1).unwrap();
     let _agent = Daemon::agent(&config);
     until("the node to join", || {
         cluster.json(&["node", "list"]).get(1).cloned()
     });
     let backup = cluster.dir.join("backup.tar");
-    let ran = cluster
+    let output = cluster
         .command(&["cluster", "backup"])
         .arg(&backup)
-        .env("KCTL_TOKEN", &person)
+        .env("KCTL_TOKEN", &admin_token)
         .output()
         .unwrap();
-    assert!(ran.status.success(), "{ran:?}");
+    assert!(output.status.success(), "{output:?}");
+
     fs::write(
         cluster.dir.join("audit.json"),
         cluster.json(&["audit"]).to_string(),
     )
     .unwrap();
 
-    let found = Command::new("grep")
-        .args(["-rlF", "-e", &person, "-e", join])
+    // Only the agent's own configuration has a token.
+    let grep = Command::new("grep")
+        .args(["-rlF", "-e", &admin_token, "-e", join_token])
         .arg(&cluster.dir)
         .output()
         .unwrap();
     assert_eq!(
-        String::from_utf8_lossy(&found.stdout).trim(),
+        String::from_utf8_lossy(&grep.stdout).trim(),
         config.to_str().unwrap()
     );
 }
@@ -118,18 +134,15 @@ fn a_login_to_a_second_cluster_adds_a_context() {
     let first = Cluster::start(1, 1);
     let second = Cluster::start(1, 1);
     let contexts = || fs::read_to_string(first.dir.join("kctl.toml")).unwrap();
-    let kept = fs::read_to_string(first.dir.join("admin-token")).unwrap();
+    let first_token = fs::read_to_string(first.dir.join("admin-token")).unwrap();
 
     for name in ["earlier", "later"] {
-        let token = token(&second, &["--role", "viewer", "--name", name]);
-        assert_eq!(
-            first
-                .kctl(&["auth", "login", &grpc(&second), "--token", &token])
-                .code,
-            0
-        );
-        assert!(first.kctl(&["auth", "whoami"]).out.contains(name));
-        assert!(contexts().contains(&kept));
+        let token = create_token(&second, &["--role", "viewer", "--name", name]);
+        first
+            .kctl(&["auth", "login", &grpc_url(&second), "--token", &token])
+            .ok();
+        assert_contains(&first.kctl(&["auth", "whoami"]).out, name);
+        assert!(contexts().contains(&first_token));
         assert_eq!(contexts().matches("[contexts.").count(), 2);
     }
 }
@@ -151,11 +164,11 @@ fn a_member_closes_its_data_directory_to_other_users() {
 #[test]
 fn the_cookie_of_the_dashboard_is_no_token() {
     let cluster = Cluster::start(3, 1);
-    let token = token(&cluster, &["--role", "admin"]);
-    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
+    let token = create_token(&cluster, &["--role", "admin"]);
+    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
     let follower = cluster.follower();
     let leader = cluster.leader();
-    let ask = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
+    let send_request = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
         exchange(
             &dialer,
             &format!("{}{path}", member["http"].as_str().unwrap()),
@@ -163,7 +176,7 @@ fn the_cookie_of_the_dashboard_is_no_token() {
             form,
         )
     };
-    let after = |text: &str, start: &str| {
+    let value_after = |text: &str, start: &str| {
         text.split(start)
             .nth(1)
             .unwrap()
@@ -172,27 +185,34 @@ fn the_cookie_of_the_dashboard_is_no_token() {
             .unwrap()
             .to_owned()
     };
-    let form = |page: &str| after(page, "name=\"form\" value=\"");
+    let form = |page: &str| value_after(page, "name=\"form\" value=\"");
 
-    let page = ask(&follower, "/login", "Accept: */*", "");
-    let visit = format!(
+    // Log in at a follower. Another cookie with non-ASCII text must not disturb that.
+    let page = send_request(&follower, "/login", "Accept: */*", "");
+    let visit_cookie = format!(
         "Cookie: greeting=grüß; kctl_visit={}",
-        after(&page, "kctl_visit=")
+        value_after(&page, "kctl_visit=")
     );
-    let filled = format!("token={token}&form={}", form(&page));
-    let login = ask(&follower, "/login", &visit, &filled);
-    let session = after(&login, "kctl_session=");
+    let login_form = format!("token={token}&form={}", form(&page));
+    let login = send_request(&follower, "/login", &visit_cookie, &login_form);
+    let session = value_after(&login, "kctl_session=");
     let cookie = format!("Cookie: kctl_session={session}; greeting=grüß");
-    let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
+    let status = |path: &str, header: &str| {
+        let response = send_request(&leader, path, header, "");
+        response.split(' ').nth(1).unwrap().to_owned()
+    };
+
     assert!(!session.contains(&token));
     assert_eq!(
         status("/", &cookie),
         "200",
         "every member knows the session"
     );
+
+    // The session opens only pages, and session and token cannot replace each other.
     assert_eq!(status("/api/v1/audit", &cookie), "401");
     assert!(
-        ask(&leader, "/api/v1/ClusterService/Status", &cookie, "{}")
+        send_request(&leader, "/api/v1/ClusterService/Status", &cookie, "{}")
             .contains("CREDENTIALS_REQUIRED")
     );
     assert_eq!(
@@ -201,12 +221,12 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     );
     assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
 
-    let form = format!("form={}", form(&ask(&leader, "/", &cookie, "")));
-    let pressed = ask(&follower, "/operations/none/pause", &cookie, &form);
+    let form = format!("form={}", form(&send_request(&leader, "/", &cookie, "")));
+    let response = send_request(&follower, "/operations/none/pause", &cookie, &form);
     assert!(
-        pressed.contains("OPERATION_NOT_FOUND"),
-        "a button still acts for the person: {pressed}"
+        response.contains("OPERATION_NOT_FOUND"),
+        "a button still acts for the person: {response}"
     );
-    ask(&leader, "/logout", &cookie, &form);
+    send_request(&leader, "/logout", &cookie, &form);
     assert_eq!(status("/", &cookie), "401");
 }

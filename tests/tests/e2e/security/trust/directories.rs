@@ -15,11 +15,16 @@ use kctl_tests::until;
 
 use super::{PLUGIN, Site, run};
 
+/// The copy of kctl that restarts the server of a plugin in Go.
 const KEEPER: &str = "kctl-keeper";
 
-/// A node whose route a plugin in Go guards, and the keeper of its only server. No agent runs.
-fn guarded(master: Master) -> Option<(Site, PathBuf)> {
-    let mut site = Site::without_agent(master).filter(|_| go::can_build())?;
+/// Starts a node with an auth plugin in Go on its route, and stops its agent. Also returns the
+/// path of the keeper's executable.
+fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
+    let mut site = Site::without_agent(master)?;
+    if !go::can_build() {
+        return None;
+    }
     let proxy = text(&site.kong.node, "proxy").trim_start_matches("http://");
     reshape(
         &site.kong.node,
@@ -39,49 +44,56 @@ fn guarded(master: Master) -> Option<(Site, PathBuf)> {
     go::until_guarded(std::slice::from_ref(&site.kong.node));
     let home = until("one server", || {
         let mut homes = fs::read_dir(site.kong.path("lua_dir").join("run")).unwrap();
-        homes.next().filter(|_| homes.next().is_none())
+        let first = homes.next()?;
+        homes.next().is_none().then_some(first)
     });
     site.kong.stop_agent();
     Some((site, home.unwrap().path().join(KEEPER)))
 }
 
 #[test]
-fn the_agent_leaves_a_lua_directory_of_kongs_user() {
-    let Some((mut site, keeper)) = guarded(Master::KongsUser) else {
+fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
+    let Some((mut site, keeper)) = start_with_go_plugin(Master::KongsUser) else {
         return;
     };
-    let former = site.kong.path("lua_dir");
+
+    // Kong's user gets the directory, and the keeper is replaced by a script that root must not run.
+    let former_dir = site.kong.path("lua_dir");
     fs::remove_file(&keeper).unwrap();
     write_with_mode(
         &keeper,
-        &format!("#!/bin/sh\ntouch {}\n", site.at("ran-as-root").display()),
+        &format!("#!/bin/sh\ntouch {}\n", site.path("ran-as-root").display()),
         0o755,
     );
-    give_to_kong(&former);
-    go::processes(&former, KEEPER)
-        .into_iter()
-        .for_each(|pid| kill(&pid.into()));
+    give_to_kong(&former_dir);
+    for pid in go::processes(&former_dir, KEEPER) {
+        kill(&pid.into());
+    }
 
-    let wrong = go::wrong_answers(&[site.kong.node.clone()], || {
+    // The agent moves to a directory of its own, and clients notice nothing.
+    let affected_nodes = go::wrong_answers(&[site.kong.node.clone()], || {
         site.kong.start_agent();
         until("the former server to end", || {
-            assert!(!site.at("ran-as-root").exists());
-            go::processes(&former, go::NAME).is_empty().then_some(())
+            assert!(!site.path("ran-as-root").exists());
+            go::processes(&former_dir, go::NAME)
+                .is_empty()
+                .then_some(())
         });
         site.install("2.0.0").ok();
         assert!(
             !fs::read_to_string(site.kong.path("conf"))
                 .unwrap()
-                .contains(former.to_str().unwrap())
+                .contains(former_dir.to_str().unwrap())
         );
         site.cluster
             .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"])
             .ok();
     });
-    assert!(wrong.is_empty(), "{wrong:?}");
+    assert!(affected_nodes.is_empty(), "{affected_nodes:?}");
 
+    // The node no longer needs the former directory.
     site.kong.shut_down();
-    fs::remove_dir_all(former).unwrap();
+    fs::remove_dir_all(former_dir).unwrap();
     run(&mut site.kong.boot_gate()).ok();
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -89,26 +101,28 @@ fn the_agent_leaves_a_lua_directory_of_kongs_user() {
 }
 
 #[test]
-fn a_keeper_is_renewed_with_kctl_while_its_server_goes_on() {
-    let Some((mut site, keeper)) = guarded(Master::Root) else {
+fn an_outdated_keeper_is_replaced_while_its_server_keeps_running() {
+    let Some((mut site, keeper)) = start_with_go_plugin(Master::Root) else {
         return;
     };
-    let older = keeper.with_extension("older");
-    fs::copy(&keeper, &older).unwrap();
+
+    // Make the keeper differ from the current kctl.
+    let older_build = keeper.with_extension("older");
+    fs::copy(&keeper, &older_build).unwrap();
     File::options()
         .append(true)
-        .open(&older)
+        .open(&older_build)
         .unwrap()
         .write_all(b"another build")
         .unwrap();
-    fs::rename(older, &keeper).unwrap();
+    fs::rename(older_build, &keeper).unwrap();
     let lua_dir = site.kong.path("lua_dir");
     let servers = go::processes(&lua_dir, go::NAME);
     let keepers = go::processes(&lua_dir, KEEPER);
 
     site.kong.start_agent();
     until("a new keeper", || {
-        Some(go::processes(&lua_dir, KEEPER)).filter(|now| now.len() == 1 && *now != keepers)
+        Some(go::processes(&lua_dir, KEEPER)).filter(|pids| pids.len() == 1 && *pids != keepers)
     });
     assert!(fs::read(&keeper).unwrap() == fs::read(kctl_binary()).unwrap());
     assert_eq!(go::answers(&site.kong.node), go::RIGHT);
@@ -129,15 +143,16 @@ fn root_starts_no_local_directory_that_others_can_change() {
     let home = lone.temp().join("home");
     list_in(&home.join("in-use")).ok();
     std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::STRANGER), None).unwrap();
-    let open = lone.temp().join("open");
-    fs::create_dir(&open).unwrap();
-    fs::set_permissions(&open, Permissions::from_mode(0o777)).unwrap();
+    let writable_dir = lone.temp().join("open");
+    fs::create_dir(&writable_dir).unwrap();
+    fs::set_permissions(&writable_dir, Permissions::from_mode(0o777)).unwrap();
 
-    for directory in [home.join("new"), open.join("new"), open] {
+    // A new directory is refused. One that is already in use only causes a warning.
+    for directory in [home.join("new"), writable_dir.join("new"), writable_dir] {
         list_in(&directory).fails_with("STATE_DIR");
         assert!(!directory.join("local.toml").exists());
     }
-    let warned = list_in(&home.join("in-use"));
-    assert!(warned.code == 0, "{warned:?}");
-    assert!(warned.err.contains("others can replace"), "{warned:?}");
+    let output = list_in(&home.join("in-use"));
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.err.contains("others can replace"), "{output:?}");
 }

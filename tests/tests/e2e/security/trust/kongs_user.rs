@@ -1,4 +1,7 @@
-//! Kong's user gets nothing of root: no file, no program and no variable.
+//! The agent runs as root, but Kong's user owns Kong's executable and configuration. That user must
+//! not get root's files or variables through kctl, or make root run a program.
+//!
+//! Each run of `kong` logs `call by UID` and its environment, so `call by 0` is a run as root.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,24 +11,30 @@ use kctl_tests::packaged::{Master, give_to_kong, kongs_user, write_with_mode};
 use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, until};
 
-use super::{MARKER, PLUGIN, Site, run};
+use super::{PLUGIN, ROOT_SECRET, Site, run};
+use crate::fixtures::output::assert_contains;
 
 const ROUTES: &str = "_format_version: '3.0'\nroutes:\n- {name: r, paths: [/r]}\n";
-/// Notes the content of every file that a command gets.
-const NOTE_FILES: &str =
+/// Shell code that also logs the content of every file among a command's arguments.
+const LOG_FILE_ARGUMENTS: &str =
     "for word; do [ ! -f \"$word\" ] || cat \"$word\" >>\"${0%/bin/*}/calls\"; done";
 
-/// Kong runs as its own user, and needs neither the low port nor the key.
-fn unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)>) -> Option<Site> {
+/// Starts a node whose Kong runs as its own user, without a privileged port or a protected TLS key.
+/// `settings` returns further settings for its kong.conf.
+fn start_unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)>) -> Option<Site> {
     let mut site = Site::without_agent(Master::KongsUser)?;
-    let more = settings(&site);
+    let extra_settings = settings(&site);
     let proxy = text(&site.kong.node, "proxy").trim_start_matches("http://");
     let mut lines = vec![
         ("proxy_listen", proxy),
         ("ssl_cert", ""),
         ("ssl_cert_key", ""),
     ];
-    lines.extend(more.iter().map(|(key, value)| (*key, value.as_str())));
+    lines.extend(
+        extra_settings
+            .iter()
+            .map(|(key, value)| (*key, value.as_str())),
+    );
     site.kong.upgrade_package();
     reshape(&site.kong.node, &lines);
     site.kong.start_agent();
@@ -33,17 +42,18 @@ fn unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)>) -> 
 }
 
 fn without_database(site: &Site) -> Vec<(&'static str, String)> {
-    fs::write(site.at("etc/kong.yml"), ROUTES).unwrap();
+    fs::write(site.path("etc/kong.yml"), ROUTES).unwrap();
     vec![
         ("database", "off".into()),
         (
             "declarative_config",
-            site.at("etc/kong.yml").display().to_string(),
+            site.path("etc/kong.yml").display().to_string(),
         ),
     ]
 }
 
-fn configure(site: &Site) {
+/// Makes kctl write to the declarative file.
+fn configure_plugin(site: &Site) {
     until("kctl to own the file", || {
         (site.cluster.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
     });
@@ -74,8 +84,8 @@ fn commands_have_the_groups_and_capabilities_of_the_master() {
 }
 
 #[test]
-fn root_never_runs_its_executable() {
-    let Some(mut site) = unprivileged(|_| Vec::new()) else {
+fn root_never_runs_an_executable_of_kongs_user() {
+    let Some(mut site) = start_unprivileged(|_| Vec::new()) else {
         return;
     };
     site.install("1.0.0").ok();
@@ -83,6 +93,7 @@ fn root_never_runs_its_executable() {
     assert!(site.kong.calls().contains("call by"));
     assert!(!site.kong.calls().contains("call by 0"));
 
+    // Nor when Kong is down and its prefix is not prepared.
     site.kong.shut_down();
     site.kong.forget_calls();
     site.kong.as_kong("rm prefix/.kong_env");
@@ -97,9 +108,11 @@ fn a_plugin_has_only_the_rights_of_the_master() {
     let Some(site) = Site::start(Master::KongsUser) else {
         return;
     };
+
+    // The plugin logs the ids and capabilities of each process that loads it.
     let code = format!(
         "local notes = io.open('{}', 'a') notes:write(io.open('/proc/self/status'):read('*a')) notes:close()",
-        site.at("calls").display()
+        site.path("calls").display()
     );
     site.cluster
         .install_unjudged(&plugins::with_code(
@@ -110,96 +123,102 @@ fn a_plugin_has_only_the_rights_of_the_master() {
         ))
         .ok();
 
-    let notes = site.kong.calls();
-    let values =
-        |key: &str| BTreeSet::from_iter(notes.lines().filter(|line| line.starts_with(key))).len();
+    let log = site.kong.calls();
+    let count_distinct_values =
+        |key: &str| BTreeSet::from_iter(log.lines().filter(|line| line.starts_with(key))).len();
     assert!(
-        values("Pid:") > 1,
-        "a scratch Kong and the master load it: {notes}"
+        count_distinct_values("Pid:") > 1,
+        "a scratch Kong and the master load it: {log}"
     );
-    assert_eq!(
-        ["Uid:", "Gid:", "Groups:", "CapPrm:"].map(values),
-        [1; 4],
-        "{notes}"
-    );
-}
-
-#[test]
-fn it_sees_no_variable_of_root() {
-    let Some(mut site) = unprivileged(|_| vec![("nginx_main_env", "DEPLOY_TOKEN".into())]) else {
-        return;
-    };
-    site.install("1.0.0").ok();
-    site.kong.shut_down();
-    site.before_each_command(NOTE_FILES);
-
-    for mut command in [site.kong.boot_gate(), site.doctor(&[])] {
-        site.kong.forget_calls();
-        run(command
-            .env("DEPLOY_TOKEN", MARKER)
-            .env("KONG_ADMIN_TOKEN", MARKER));
-        assert!(site.kong.calls().contains("lua_package_path"));
-        assert!(!site.kong.calls().contains(MARKER));
+    for key in ["Uid:", "Gid:", "Groups:", "CapPrm:"] {
+        assert_eq!(count_distinct_values(key), 1, "{key} {log}");
     }
 }
 
 #[test]
-fn its_links_in_a_scratch_directory_lead_root_nowhere() {
-    let Some(mut site) = unprivileged(without_database) else {
+fn kongs_commands_get_no_environment_variable_of_root() {
+    let Some(mut site) = start_unprivileged(|_| vec![("nginx_main_env", "DEPLOY_TOKEN".into())])
+    else {
         return;
     };
-    let roots = site.at("roots");
-    write_with_mode(&roots, MARKER, 0o600);
-    // After a rejected file, the agent writes an empty one.
+    site.install("1.0.0").ok();
+    site.kong.shut_down();
+    site.before_each_command(LOG_FILE_ARGUMENTS);
+
+    for mut command in [site.kong.boot_gate(), site.doctor(&[])] {
+        site.kong.forget_calls();
+        run(command
+            .env("DEPLOY_TOKEN", ROOT_SECRET)
+            .env("KONG_ADMIN_TOKEN", ROOT_SECRET));
+        assert!(site.kong.calls().contains("lua_package_path"));
+        assert!(!site.kong.calls().contains(ROOT_SECRET));
+    }
+}
+
+#[test]
+fn root_does_not_write_through_a_link_in_a_scratch_directory() {
+    let Some(mut site) = start_unprivileged(without_database) else {
+        return;
+    };
+    let root_file = site.path("roots");
+    write_with_mode(&root_file, ROOT_SECRET, 0o600);
+
+    // After Kong rejects a declarative file, the agent writes an empty one. Put a link in its place.
     site.before_each_command(&format!(
         "case $3 in *kong.yml) ln -s {} \"${{5%/*}}/empty.yml\"; echo rejected >&2; exit 1;; esac",
-        roots.display()
+        root_file.display()
     ));
 
     site.install("1.0.0").fails_with("rejected");
     site.kong.stop_agent();
-    assert_eq!(fs::read_to_string(&roots).unwrap(), MARKER);
-    assert_eq!(fs::metadata(&roots).unwrap().uid(), 0);
+    assert_eq!(fs::read_to_string(&root_file).unwrap(), ROOT_SECRET);
+    assert_eq!(fs::metadata(&root_file).unwrap().uid(), 0);
 }
 
 #[test]
-fn its_links_beside_the_declarative_file_create_nothing() {
-    let Some(site) = unprivileged(without_database) else {
+fn root_does_not_write_through_links_beside_the_declarative_file() {
+    let Some(site) = start_unprivileged(without_database) else {
         return;
     };
-    site.kong.as_kong("for name in kong.yml.before-kctl .kong.yml.kctl-new .kong.conf.kctl-new; do ln -s ../created etc/$name; done");
-    site.install("1.0.0").ok();
-    configure(&site);
 
-    assert!(!site.at("created").exists());
-    assert!(
-        fs::read_to_string(site.at("etc/kong.yml"))
-            .unwrap()
-            .contains("x-set")
+    // Links in the places of kctl's backup and temporary files.
+    site.kong.as_kong(
+        "for name in kong.yml.before-kctl .kong.yml.kctl-new .kong.conf.kctl-new; \
+         do ln -s ../created etc/$name; done",
+    );
+    site.install("1.0.0").ok();
+    configure_plugin(&site);
+
+    assert!(!site.path("created").exists());
+    assert_contains(
+        &fs::read_to_string(site.path("etc/kong.yml")).unwrap(),
+        "x-set",
     );
     assert_eq!(
-        fs::metadata(site.at("etc/kong.yml")).unwrap().uid(),
+        fs::metadata(site.path("etc/kong.yml")).unwrap().uid(),
         kongs_user()
     );
 }
 
 #[test]
-fn its_link_in_place_of_kong_conf_opens_no_file_of_root() {
-    let Some(mut site) = unprivileged(|_| Vec::new()) else {
+fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
+    let Some(mut site) = start_unprivileged(|_| Vec::new()) else {
         return;
     };
-    site.before_each_command(NOTE_FILES);
+    site.before_each_command(LOG_FILE_ARGUMENTS);
     let conf = fs::read_to_string(site.kong.path("conf")).unwrap();
-    let closed = format!("{conf}# {MARKER}\n");
-    write_with_mode(&site.at("closed.conf"), &closed, 0o600);
-    write_with_mode(&site.at("open.conf"), &conf, 0o644);
-    write_with_mode(&site.at("other.conf"), "level = 1\n", 0o644);
+    let private_text = format!("{conf}# {ROOT_SECRET}\n");
+    write_with_mode(&site.path("closed.conf"), &private_text, 0o600);
+    write_with_mode(&site.path("open.conf"), &conf, 0o644);
+    write_with_mode(&site.path("other.conf"), "level = 1\n", 0o644);
 
+    // The link gives Kong's user no read access to a private file.
     site.kong.as_kong("ln -sf ../closed.conf etc/kong.conf");
-    let examined = run(&mut site.doctor(&[]));
-    assert!(!site.kong.calls().contains(MARKER));
-    assert!(examined.out.contains("CONF_UNREADABLE"), "{examined:?}");
+    let output = run(&mut site.doctor(&[]));
+    assert!(!site.kong.calls().contains(ROOT_SECRET));
+    assert!(output.out.contains("CONF_UNREADABLE"), "{output:?}");
 
+    // Nor write access to a readable one, through the agent or through `kctl conf`.
     site.kong.as_kong("ln -sf ../open.conf etc/kong.conf");
     site.install("1.0.0").fails_with("chown -h root");
     site.kong.stop_agent();
@@ -213,19 +232,20 @@ fn its_link_in_place_of_kong_conf_opens_no_file_of_root() {
         text(&site.kong.node, "conf"),
     ];
     site.cluster.kctl(&edit).fails_with("CONF_OWNER");
+
     for (file, content) in [
-        ("closed.conf", &*closed),
+        ("closed.conf", &*private_text),
         ("open.conf", &conf),
         ("other.conf", "level = 1\n"),
     ] {
-        assert_eq!(fs::read_to_string(site.at(file)).unwrap(), content);
+        assert_eq!(fs::read_to_string(site.path(file)).unwrap(), content);
     }
 }
 
 #[test]
-fn its_links_in_a_plugin_make_the_doctor_open_no_file_of_root() {
-    let Some(site) = unprivileged(|site| {
-        let source = plugins::good(&site.at("etc"), "by-hand", "1.0.0");
+fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
+    let Some(site) = start_unprivileged(|site| {
+        let source = plugins::good(&site.path("etc"), "by-hand", "1.0.0");
         vec![
             ("plugins", "bundled,by-hand".into()),
             ("lua_package_path", format!("{}/?.lua;;", source.display())),
@@ -233,48 +253,52 @@ fn its_links_in_a_plugin_make_the_doctor_open_no_file_of_root() {
     }) else {
         return;
     };
-    write_with_mode(&site.at("roots"), MARKER, 0o600);
+    write_with_mode(&site.path("roots"), ROOT_SECRET, 0o600);
     site.kong
         .as_kong("ln -s \"$PWD/roots\" etc/by-hand-1.0.0/kong/plugins/by-hand/more.lua");
-    let own = site.at("etc/by-hand-1.0.0/kong/plugins/by-hand/closed.lua");
-    write_with_mode(&own, "return 1", 0o600);
+    let plugin_file = site.path("etc/by-hand-1.0.0/kong/plugins/by-hand/closed.lua");
+    write_with_mode(&plugin_file, "return 1", 0o600);
 
+    // The doctor makes the plugin's own file readable, but not the target of the link.
     run(&mut site.doctor(&["--fix", "--yes"]));
     assert_eq!(
-        fs::metadata(site.at("roots")).unwrap().mode() & 0o777,
+        fs::metadata(site.path("roots")).unwrap().mode() & 0o777,
         0o600
     );
-    assert_eq!(fs::metadata(own).unwrap().mode() & 0o777, 0o644);
+    assert_eq!(fs::metadata(plugin_file).unwrap().mode() & 0o777, 0o644);
 
-    write_with_mode(&site.at("keys/key"), MARKER, 0o600);
+    // Nor a file that the Lua path names.
+    write_with_mode(&site.path("keys/key"), ROOT_SECRET, 0o600);
     site.kong
         .as_kong("sed -i \"s,^lua_package_path = ,&$PWD/keys/key;,\" etc/kong.conf");
     run(&mut site.doctor(&["--fix", "--yes"]));
     assert_eq!(
-        fs::metadata(site.at("keys/key")).unwrap().mode() & 0o777,
+        fs::metadata(site.path("keys/key")).unwrap().mode() & 0o777,
         0o600
     );
 }
 
 #[test]
-fn the_links_of_root_keep_working_after_the_package_has_given_them_away() {
+fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
     for (master, mode) in [(Master::Root, 0o600), (Master::KongsUser, 0o644)] {
         let Some(mut site) = Site::without_agent(master) else {
             return;
         };
         let settings = without_database(&site);
+
+        // Root links the files as Kubernetes does for a ConfigMap. The package then chowns the links.
         for name in ["kong.conf", "kong.yml"] {
-            let link = site.at("etc").join(name);
+            let link = site.path("etc").join(name);
             let mode = if name == "kong.conf" { mode } else { 0o644 };
             write_with_mode(
-                &site.at("release-1").join(name),
+                &site.path("release-1").join(name),
                 &fs::read_to_string(&link).unwrap(),
                 mode,
             );
             fs::remove_file(&link).unwrap();
             symlink(format!("..data/{name}"), link).unwrap();
         }
-        symlink(site.at("release-1"), site.at("etc/..data")).unwrap();
+        symlink(site.path("release-1"), site.path("etc/..data")).unwrap();
         site.kong.upgrade_package();
         reshape(
             &site.kong.node,
@@ -283,20 +307,19 @@ fn the_links_of_root_keep_working_after_the_package_has_given_them_away() {
 
         site.kong.start_agent();
         site.install("1.0.0").ok();
-        configure(&site);
+        configure_plugin(&site);
         for name in ["kong.conf", "kong.yml"] {
-            assert!(site.at("etc").join(name).is_symlink());
-            assert!(
-                fs::read_to_string(site.at("release-1").join(name))
-                    .unwrap()
-                    .contains(PLUGIN)
+            assert!(site.path("etc").join(name).is_symlink());
+            assert_contains(
+                &fs::read_to_string(site.path("release-1").join(name)).unwrap(),
+                PLUGIN,
             );
         }
     }
 }
 
 #[test]
-fn root_runs_neither_its_luarocks_nor_in_its_tree() {
+fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
     if std::process::Command::new("luarocks")
         .arg("--version")
         .output()
@@ -304,14 +327,16 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
     {
         return kctl_tests::skip("LuaRocks is not installed");
     }
-    let Some(mut site) = unprivileged(|_| Vec::new()) else {
+    let Some(mut site) = start_unprivileged(|_| Vec::new()) else {
         return;
     };
     site.kong.stop_agent();
-    let luarocks = site.at("bin/luarocks");
+
+    // A LuaRocks that logs who runs it, and a tree that Kong's user owns.
+    let luarocks = site.path("bin/luarocks");
     let script = format!(
         "#!/bin/sh\necho \"rocks by $(id -u)\" >>{}\nexec luarocks \"$@\"\n",
-        site.at("calls").display()
+        site.path("calls").display()
     );
     write_with_mode(&luarocks, &script, 0o755);
     let config = fs::read_to_string(&site.kong.config).unwrap();
@@ -320,12 +345,14 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
         format!("{config}luarocks = {luarocks:?}\n"),
     )
     .unwrap();
+
     for part in ["tree/share/lua", "tree/lib/luarocks"] {
-        fs::create_dir_all(site.at(part).join("5.1")).unwrap();
-        give_to_kong(&site.at(part));
+        fs::create_dir_all(site.path(part).join("5.1")).unwrap();
+        give_to_kong(&site.path(part));
     }
-    // An earlier kctl has made it as root.
-    fs::create_dir_all(site.at("tree/share/lua/5.1/kong/plugins")).unwrap();
+
+    // An earlier kctl created this directory as root.
+    fs::create_dir_all(site.path("tree/share/lua/5.1/kong/plugins")).unwrap();
     site.kong.start_agent();
 
     site.install_with("1.0.0", &["--method", "luarocks"]).ok();
@@ -336,6 +363,7 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
             .iter()
             .all(|file| fs::metadata(file).unwrap().uid() == 0)
     );
+
     for version in ["2.0.0", "3.0.0"] {
         site.install_with(
             version,
@@ -343,16 +371,17 @@ fn root_runs_neither_its_luarocks_nor_in_its_tree() {
                 "--method",
                 "luarocks",
                 "--tree",
-                site.at("tree").to_str().unwrap(),
+                site.path("tree").to_str().unwrap(),
             ],
         )
         .ok();
         site.assert_runs(version);
     }
+
     site.cluster.remove(PLUGIN).ok();
     assert!(
         !site
-            .at("tree/share/lua/5.1/kong/plugins")
+            .path("tree/share/lua/5.1/kong/plugins")
             .join(PLUGIN)
             .exists()
     );

@@ -1,4 +1,5 @@
-//! A local user can neither pass for Kong, nor look into a scratch Kong, nor hold kctl up.
+//! An unrelated user of the machine cannot impersonate Kong's master, read or call a scratch Kong,
+//! or block kctl with file locks.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -12,10 +13,10 @@ use kctl_tests::packaged::{Master, STRANGER, can_switch_users, shell_as, write_w
 use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, until};
 
-use super::{MARKER, PLUGIN, Site, run};
+use super::{PLUGIN, ROOT_SECRET, Site, run};
 
-/// Starts a command, and waits for its first line. It ends with its input.
-fn start(command: &mut Command) -> Daemon {
+/// Starts a command, and waits until it prints a line. The commands here then block on their input.
+fn spawn_until_ready(command: &mut Command) -> Daemon {
     let mut process = Daemon(
         command
             .stdin(Stdio::piped())
@@ -31,8 +32,8 @@ fn start(command: &mut Command) -> Daemon {
     process
 }
 
-fn lock_as_stranger(directory: &Path) -> Daemon {
-    start(&mut shell_as(
+fn lock_as_other_user(directory: &Path) -> Daemon {
+    spawn_until_ready(&mut shell_as(
         STRANGER,
         directory,
         "exec 9<.; flock 9; echo locked; read",
@@ -46,7 +47,9 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
     };
     site.kong.shut_down();
     let prefix = text(&site.kong.node, "prefix");
-    let pose = format!(
+
+    // Two processes with a master's title: one of another user, and one in another mount namespace.
+    let fake_master = format!(
         "exec -a 'nginx: master process nginx -p {prefix} -c nginx.conf' bash -c 'echo posing; read'"
     );
     let mut in_container = Command::new("unshare");
@@ -54,30 +57,33 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         "--mount",
         "bash",
         "-ec",
-        &format!("mount -t tmpfs other {prefix}; {pose}"),
+        &format!("mount -t tmpfs other {prefix}; {fake_master}"),
     ]);
 
-    for mut impostor in [shell_as(STRANGER, &site.kong.home, &pose), in_container] {
-        let impostor = start(&mut impostor);
+    for mut impostor in [
+        shell_as(STRANGER, &site.kong.home, &fake_master),
+        in_container,
+    ] {
+        let impostor = spawn_until_ready(&mut impostor);
         fs::write(
-            site.at("prefix/pids/nginx.pid"),
+            site.path("prefix/pids/nginx.pid"),
             impostor.0.id().to_string(),
         )
         .unwrap();
-        let examined = run(&mut site.doctor(&[]));
-        let passed = run(&mut site.kong.boot_gate());
-        fs::remove_file(site.at("prefix/pids/nginx.pid")).unwrap();
+        let doctor_output = run(&mut site.doctor(&[]));
+        let gate_output = run(&mut site.kong.boot_gate());
+        fs::remove_file(site.path("prefix/pids/nginx.pid")).unwrap();
 
         assert!(!site.kong.calls().contains(&format!("call by {STRANGER}")));
-        assert!(examined.out.contains("KONG_DOWN"), "{examined:?}");
-        assert!(passed.out.contains("kong.conf was"), "{passed:?}");
+        assert!(doctor_output.out.contains("KONG_DOWN"), "{doctor_output:?}");
+        assert!(gate_output.out.contains("kong.conf was"), "{gate_output:?}");
     }
 }
 
 #[test]
-fn a_scratch_kong_is_closed() {
+fn another_user_can_neither_read_nor_call_a_scratch_kong() {
     // A listener among nginx's settings makes kctl write the scratch Kong's nginx.conf itself.
-    for (master, is_isolated) in [
+    for (master, has_nginx_listener) in [
         (Master::Root, false),
         (Master::Root, true),
         (Master::KongsUser, false),
@@ -85,80 +91,88 @@ fn a_scratch_kong_is_closed() {
         let Some(mut site) = Site::without_agent(master) else {
             return;
         };
-        let socket = if is_isolated {
-            format!("unix:{}", site.at("prefix/own").display())
+        let socket = if has_nginx_listener {
+            format!("unix:{}", site.path("prefix/own").display())
         } else {
             String::new()
         };
         reshape(
             &site.kong.node,
             &[
-                ("nginx_http_add_header", &format!("X-Token {MARKER}")),
+                ("nginx_http_add_header", &format!("X-Token {ROOT_SECRET}")),
                 ("nginx_admin_listen", &socket),
             ],
         );
-        let note = site.at("scratch");
-        write_with_mode(&note, "", 0o666);
-        // `kong start` returns when the test has emptied the note.
+        let handshake_file = site.path("scratch");
+        write_with_mode(&handshake_file, "", 0o666);
+
+        // Keep the scratch Kong running: `kong start` writes its prefix and its Admin API's address to
+        // a file, and returns only when the test has emptied that file.
         site.before_each_command(&format!(
             "if [ $1 = start ] && [ -z \"$HELD\" ]; then HELD=1 \"$0\" \"$@\" || exit; echo \"$5 $KONG_ADMIN_LISTEN\" >{0}; \
              while [ -s {0} ]; do sleep 0.1; done; exit; fi",
-            note.display()
+            handshake_file.display()
         ));
         site.kong.start_agent();
 
         std::thread::scope(|threads| {
             let install = threads.spawn(|| site.install("1.0.0"));
-            let noted = until("a scratch Kong", || {
-                fs::read_to_string(&note)
+            let handshake = until("a scratch Kong", || {
+                fs::read_to_string(&handshake_file)
                     .ok()
                     .filter(|line| line.ends_with('\n'))
             });
-            let (prefix, admin) = noted.trim().split_once(' ').unwrap();
-            let search = |user| {
+            let (prefix, admin) = handshake.trim().split_once(' ').unwrap();
+            let can_read_secret = |user| {
                 run(&mut shell_as(
                     user,
                     Path::new("/"),
-                    &format!("grep -q {MARKER} {prefix}/nginx-kong.conf"),
+                    &format!("grep -q {ROOT_SECRET} {prefix}/nginx-kong.conf"),
                 ))
                 .code
                     == 0
             };
-            let readers = [0, STRANGER].map(search);
-            let (read, _) = get(&format!("http://{admin}/")).unwrap();
-            let (written, _) = request(
+            let can_root_read = can_read_secret(0);
+            let can_other_user_read = can_read_secret(STRANGER);
+            let (get_status, _) = get(&format!("http://{admin}/")).unwrap();
+            let (post_status, _) = request(
                 reqwest::Method::POST,
                 &format!("http://{admin}/config"),
                 None,
             )
             .unwrap();
+            // Release the install before any assertion, or a failure would wait for its thread.
             until("the install", || {
-                fs::write(&note, "").unwrap();
+                fs::write(&handshake_file, "").unwrap();
                 install.is_finished().then_some(())
             });
 
-            assert_eq!((readers, read, written), ([true, false], 403, 403));
+            assert!(can_root_read);
+            assert!(!can_other_user_read);
+            assert_eq!(get_status, 403);
+            assert_eq!(post_status, 403);
             install.join().unwrap().ok();
         });
     }
 }
 
 #[test]
-fn its_locks_do_not_stop_the_agent() {
+fn locks_of_another_user_do_not_stop_the_agent() {
     let Some(mut site) = Site::without_agent(Master::Root) else {
         return;
     };
-    let _locks = ["prefix", "lua_dir"].map(|key| lock_as_stranger(&site.kong.path(key)));
+    let _locks = ["prefix", "lua_dir"].map(|key| lock_as_other_user(&site.kong.path(key)));
     site.kong.start_agent();
     site.install("1.0.0").ok();
 
-    let other = site.at("other.toml");
+    // A second agent is still locked out.
+    let other = site.path("other.toml");
     let config = fs::read_to_string(&site.kong.config).unwrap();
     fs::write(
         &other,
         config.replace(
             text(&site.kong.node, "agent_dir"),
-            site.at("other").to_str().unwrap(),
+            site.path("other").to_str().unwrap(),
         ),
     )
     .unwrap();
@@ -166,14 +180,14 @@ fn its_locks_do_not_stop_the_agent() {
 }
 
 #[test]
-fn its_locks_do_not_stop_a_local_command() {
+fn locks_of_another_user_do_not_stop_a_local_command() {
     if !can_switch_users() {
         return;
     }
     let lone = LoneKong::start();
-    let _of_prefix = lock_as_stranger(Path::new(text(&lone.node, "prefix")));
+    let _prefix_lock = lock_as_other_user(Path::new(text(&lone.node, "prefix")));
     lone.install(&plugins::good(lone.temp(), PLUGIN, "1.0.0"))
         .ok();
-    let _of_directory = lock_as_stranger(&lone.directory());
+    let _directory_lock = lock_as_other_user(&lone.directory());
     lone.kctl(&["plugin", "remove", PLUGIN, "--yes"]).ok();
 }

@@ -1,4 +1,7 @@
-//! Starts while no member answers.
+//! `KCTL_BEST_EFFORT`: a container starts although no member answers.
+//!
+//! Kong gets the plugins that the image or the volume already has. The agent joins once a member is
+//! back, and then brings the node up to date.
 
 use std::fs;
 
@@ -10,12 +13,13 @@ use kctl_tests::shapes::{text, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
-use super::{entrypoint, until_serves};
+use super::{has_loaded, require_signatures, wait_for_version, write_entrypoint};
+use crate::fixtures::output::assert_contains;
 
-const ANNOUNCED: &str = "--best-effort: starting with the plugins that this container has";
+const BEST_EFFORT_NOTICE: &str = "--best-effort: starting with the plugins that this container has";
 
 /// A cluster with the plugin `moody` 1.0.0, whose member stays down once it is stopped.
-pub(super) fn cluster() -> Cluster {
+pub(super) fn start_cluster() -> Cluster {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
@@ -23,7 +27,7 @@ pub(super) fn cluster() -> Cluster {
     cluster
 }
 
-fn impatient_pod(cluster: &Cluster, id: &str) -> Pod {
+fn best_effort_pod(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
     let token = cluster.json(&["node", "token", "create", "--uses", "unlimited"]);
     pod.set("KCTL_JOIN_TOKEN", text(&token, "token"));
@@ -40,49 +44,50 @@ pub(super) fn restart_member(cluster: &Cluster) -> Daemon {
     member
 }
 
-/// Starts Kong, and returns which of `names` it has loaded.
-pub(super) fn start<const N: usize>(pod: &Pod, names: [&str; N]) -> (Container, [bool; N]) {
+/// Starts Kong, and waits until it answers. Unlike [`Pod::start`], this needs no member.
+pub(super) fn start_kong(pod: &Pod) -> Container {
     let container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
-    let loaded = until("the pod's Kong", || pod.loaded());
-    (container, names.map(|name| loaded.get(name).is_some()))
+    until("the pod's Kong", || pod.loaded());
+    container
 }
 
 fn until_proven(cluster: &Cluster, pod: &Pod, count: usize) {
     until("the pod's plugins to be proven", || {
-        let view = pod.view(cluster)?;
-        let plugins = view["plugins"].as_array()?;
+        let node = pod.view(cluster)?;
+        let plugins = node["plugins"].as_array()?;
         let is_proven = plugins
             .iter()
             .all(|p| p["stage"] == "Enabled" && p["state"] == "healthy");
-        (plugins.len() == count && is_proven && view["conditions"] == json!([])).then_some(())
+        (plugins.len() == count && is_proven && node["conditions"] == json!([])).then_some(())
     });
 }
 
 #[test]
 fn a_new_pod_starts_through_the_hook_and_joins_later() {
-    let cluster = cluster();
+    let cluster = start_cluster();
     cluster
         .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
         .ok();
-    let mut pod = impatient_pod(&cluster, "pod");
+    let mut pod = best_effort_pod(&cluster, "pod");
     let volume = pod.unset("KCTL_DIR").unwrap();
     cluster.kctl(&["node-agent", "copy-to", &volume]).ok();
     pod.set("BASH_ENV", &format!("{volume}/hook"));
-    let entrypoint = entrypoint(&pod);
+    let entrypoint = write_entrypoint(&pod);
     stop(&cluster.members()[0]["pid"]);
 
+    // Both a job and Kong start without the group's plugins.
     let job = pod
         .command(&[&entrypoint, "sh", "-c", "echo $KONG_PLUGINS; exit 7"])
         .output()
         .unwrap();
     let job = KctlOutput::from(job);
-    assert!(job.code == 7, "{job:?}");
-    assert!(job.out == "bundled\n", "{job:?}");
-    assert!(job.err.contains(ANNOUNCED), "{job:?}");
+    assert_eq!(job.code, 7, "{job:?}");
+    assert_eq!(job.out, "bundled\n", "{job:?}");
+    assert!(job.err.contains(BEST_EFFORT_NOTICE), "{job:?}");
 
     let mut container = pod.spawn(pod.command(&[&entrypoint, "kong", "docker-start"]));
     assert_eq!(until("the pod's Kong", || pod.loaded()).get("moody"), None);
-    assert!(container.said().contains(ANNOUNCED));
+    assert_contains(&container.said(), BEST_EFFORT_NOTICE);
     until("the agent to look for a member", || {
         container
             .said()
@@ -91,10 +96,11 @@ fn a_new_pod_starts_through_the_hook_and_joins_later() {
     });
     let master = container.master();
 
+    // With the member back, one reload adds both plugins.
     let _member = restart_member(&cluster);
     until_proven(&cluster, &pod, 2);
     use_on_route(&cluster, "moody");
-    until_serves(&pod, "1.0.0");
+    wait_for_version(&pod, "1.0.0");
     assert_eq!(container.master(), master);
     assert_eq!(container.said().matches("(SIGHUP) received").count(), 1);
     assert_eq!(container.stop("QUIT"), Some(0));
@@ -102,9 +108,9 @@ fn a_new_pod_starts_through_the_hook_and_joins_later() {
 
 #[test]
 fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
-    let cluster = cluster();
+    let cluster = start_cluster();
     use_on_route(&cluster, "moody");
-    let mut pod = impatient_pod(&cluster, "pod");
+    let mut pod = best_effort_pod(&cluster, "pod");
     let copy = plugins::good(cluster.temp(), "moody", "0.9.0");
     pod.set("KONG_PLUGINS", "bundled,moody");
     pod.set(
@@ -114,8 +120,8 @@ fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
     let member = &cluster.members()[0]["pid"];
     hold(member);
 
-    let (container, _) = start(&pod, []);
-    until_serves(&pod, "0.9.0");
+    let container = start_kong(&pod);
+    wait_for_version(&pod, "0.9.0");
     until("the agent to look for a member", || {
         container
             .said()
@@ -124,25 +130,28 @@ fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
     });
 
     signal(member, "CONT");
-    until_serves(&pod, "1.0.0");
+    wait_for_version(&pod, "1.0.0");
     until_proven(&cluster, &pod, 1);
 }
 
 #[test]
 fn a_volume_gives_its_intact_plugins_to_any_container() {
-    let cluster = cluster();
+    let cluster = start_cluster();
     cluster
         .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
         .ok();
-    let mut pod = impatient_pod(&cluster, "pod");
+    let mut pod = best_effort_pod(&cluster, "pod");
     let mut container = pod.start(&cluster);
     until_proven(&cluster, &pod, 2);
     assert_eq!(container.stop("QUIT"), Some(0));
     stop(&cluster.members()[0]["pid"]);
 
-    let (mut container, loaded) = start(&pod, ["moody", "second"]);
-    assert_eq!((loaded, container.stop("QUIT")), ([true, true], Some(0)));
+    let mut container = start_kong(&pod);
+    assert!(has_loaded(&pod, "moody"));
+    assert!(has_loaded(&pod, "second"));
+    assert_eq!(container.stop("QUIT"), Some(0));
 
+    // A damaged release is left out.
     let release = fs::read_dir(pod.path("kctl/lua/store/second"))
         .unwrap()
         .next()
@@ -154,27 +163,30 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
         "error('damaged')",
     )
     .unwrap();
-    let (mut container, loaded) = start(&pod, ["moody", "second"]);
-    assert!(container.said().contains("it lacks second 1.0.0"));
-    assert_eq!((loaded, container.stop("QUIT")), ([true, false], Some(0)));
+    let mut container = start_kong(&pod);
+    assert_contains(&container.said(), "it lacks second 1.0.0");
+    assert!(has_loaded(&pod, "moody"));
+    assert!(!has_loaded(&pod, "second"));
+    assert_eq!(container.stop("QUIT"), Some(0));
 
     // Under another name, the node has no spec.
     pod.set("KCTL_NODE", "successor");
     pod.node["id"] = "successor".into();
-    let (_container, loaded) = start(&pod, ["moody", "second"]);
-    assert_eq!(loaded, [true, false]);
+    let _container = start_kong(&pod);
+    assert!(has_loaded(&pod, "moody"));
+    assert!(!has_loaded(&pod, "second"));
 
     let _member = restart_member(&cluster);
     until_proven(&cluster, &pod, 2);
-    assert!(pod.loaded().unwrap().get("second").is_some());
+    assert!(has_loaded(&pod, "second"));
 }
 
 #[test]
 fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
-    let cluster = cluster();
+    let cluster = start_cluster();
     use_on_route(&cluster, "moody");
-    let mut pod = impatient_pod(&cluster, "pod");
-    let mut dbless = impatient_pod(&cluster, "dbless");
+    let mut pod = best_effort_pod(&cluster, "pod");
+    let mut dbless = best_effort_pod(&cluster, "dbless");
     fs::write(
         dbless.path("kong.yml"),
         "_format_version: '3.0'\nplugins:\n- name: moody\n",
@@ -184,22 +196,22 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
     dbless.set("KONG_DECLARATIVE_CONFIG", &dbless.path("kong.yml"));
     stop(&cluster.members()[0]["pid"]);
 
-    let fails = |pod: &Pod, words: &[&str]| {
-        let mut container = pod.spawn(pod.under_run(words));
+    let assert_container_fails = |pod: &Pod, args: &[&str]| {
+        let mut container = pod.spawn(pod.under_run(args));
         until("the container to end", || {
             (!container.is_running()).then_some(())
         });
         assert_ne!(container.exit_code(), Some(0));
-        let said = container.said();
-        let last = said.lines().last().unwrap();
-        assert!(last.contains("IN_USE_NOT_ENABLED"), "{said}");
-        assert!(last.contains("configuration uses moody,"), "{said}");
+        let log = container.said();
+        let last_line = log.lines().last().unwrap();
+        assert!(last_line.contains("IN_USE_NOT_ENABLED"), "{log}");
+        assert!(last_line.contains("configuration uses moody,"), "{log}");
     };
-    fails(&pod, &[pod.kong(), "start"]);
-    fails(&dbless, &[dbless.kong(), "start"]);
+    assert_container_fails(&pod, &[pod.kong(), "start"]);
+    assert_container_fails(&dbless, &[dbless.kong(), "start"]);
 
     pod.set("KONG_NGINX_DAEMON", "on");
-    fails(
+    assert_container_fails(
         &pod,
         &[
             "bash",
@@ -211,32 +223,30 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
 
 #[test]
 fn other_failures_of_the_boot_gate_start_the_command_without_the_rejected_plugins() {
-    let cluster = cluster();
-    let mut pod = impatient_pod(&cluster, "pod");
-    let starts_despite = |pod: &Pod, code: &str| {
-        let ran = KctlOutput::from(
+    let cluster = start_cluster();
+    let mut pod = best_effort_pod(&cluster, "pod");
+    let assert_starts_despite = |pod: &Pod, code: &str| {
+        let output = KctlOutput::from(
             pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
                 .output()
                 .unwrap(),
         );
-        assert!(ran.err.contains(code), "{ran:?}");
-        assert!(ran.err.contains(ANNOUNCED), "{ran:?}");
-        assert_eq!(ran.ok(), "bundled\n");
+        assert!(output.err.contains(code), "{output:?}");
+        assert!(output.err.contains(BEST_EFFORT_NOTICE), "{output:?}");
+        assert_eq!(output.ok(), "bundled\n");
     };
     pod.set("KCTL_WAIT", "60s");
 
-    let key = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
-    fs::write(pod.path("agent.toml"), format!("signed_by = [{key:?}]\n")).unwrap();
-    pod.set("KCTL_AGENT_CONFIG", &pod.path("agent.toml"));
-    starts_despite(&pod, "SIGNATURE_MISSING");
+    require_signatures(&mut pod);
+    assert_starts_despite(&pod, "SIGNATURE_MISSING");
 
     fs::write(pod.path("kctl/state/ledger"), "damaged").unwrap();
-    starts_despite(&pod, "LEDGER_CORRUPT");
+    assert_starts_despite(&pod, "LEDGER_CORRUPT");
 }
 
 #[test]
-fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
-    let cluster = cluster();
+fn without_a_member_the_error_is_no_spec_and_its_hint_works() {
+    let cluster = start_cluster();
     let pod = Pod::new(&cluster, "pod");
     stop(&cluster.members()[0]["pid"]);
     let kctl = kctl_binary();
@@ -248,25 +258,25 @@ fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
             "--wait",
             "200ms",
         ];
-        let words = [&run[..], flags, &["--", "echo", "kong", "docker-start"]].concat();
-        let ran = KctlOutput::from(pod.command(&words).output().unwrap());
-        assert!(ran.err.contains("NO_SPEC"), "{ran:?}");
-        assert!(!ran.err.contains("CONFIG_INVALID"), "{ran:?}");
-        ran
+        let args = [&run[..], flags, &["--", "echo", "kong", "docker-start"]].concat();
+        let output = KctlOutput::from(pod.command(&args).output().unwrap());
+        assert!(output.err.contains("NO_SPEC"), "{output:?}");
+        assert!(!output.err.contains("CONFIG_INVALID"), "{output:?}");
+        output
     };
 
     run(&[]).fails_with("--best-effort, or KCTL_BEST_EFFORT=true");
     assert_eq!(run(&["--best-effort"]).ok(), "kong docker-start\n");
 
-    // A machine without a certificate has the same cause.
+    // The boot gate of an ordinary machine without a certificate gives the same error.
     let dir = pod.path("machine");
     let conf = pod.path("kong.conf");
-    let keys = format!(
+    let agent_config = format!(
         "state_dir = '{dir}/state'\nlua_dir = '{dir}/lua'\nkong = {{ bin = '{}', conf = '{conf}', prefix = '{dir}/prefix' }}",
         pod.kong()
     );
     fs::write(&conf, "").unwrap();
-    fs::write(pod.path("agent.toml"), keys).unwrap();
+    fs::write(pod.path("agent.toml"), agent_config).unwrap();
     let sync = [
         "node-agent",
         "sync",
@@ -276,10 +286,10 @@ fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
         "--config",
         "agent.toml",
     ];
-    let synced = pod
+    let output = pod
         .command(&[kctl.to_str().unwrap()])
         .args(sync)
         .output()
         .unwrap();
-    KctlOutput::from(synced).fails_with("NO_SPEC: no control plane member answered");
+    KctlOutput::from(output).fails_with("NO_SPEC: no control plane member answered");
 }

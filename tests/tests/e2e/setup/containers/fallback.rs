@@ -1,4 +1,5 @@
-//! Starts from `KCTL_FALLBACK_DIR` while no member answers.
+//! `KCTL_FALLBACK_DIR`: while no member answers, a new container starts with the plugins of an
+//! earlier `kctl plugin export`.
 
 use std::fs;
 
@@ -8,13 +9,14 @@ use kctl_tests::process::stop;
 use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, until};
 
-use super::best_effort::{cluster, restart_member, start};
-use super::until_serves;
+use super::best_effort::{restart_member, start_cluster, start_kong};
+use super::{has_loaded, require_signatures, wait_for_version};
+use crate::fixtures::output::{assert_contains, wait_for_status};
 
-const ANNOUNCED: &str = "starting from the fallback";
+const FALLBACK_NOTICE: &str = "starting from the fallback";
 
 /// A pod whose fallback has the plugins that the cluster has now.
-fn pod(cluster: &Cluster, id: &str) -> Pod {
+fn pod_with_fallback(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
     let dir = pod.path("fallback");
     cluster
@@ -24,62 +26,58 @@ fn pod(cluster: &Cluster, id: &str) -> Pod {
     pod
 }
 
-fn until_status_has(cluster: &Cluster, words: &str) -> String {
-    until(words, || {
-        Some(cluster.kctl(&["status"]).out).filter(|status| status.contains(words))
-    })
-}
-
 #[test]
 fn new_pods_serve_from_the_fallback_and_catch_up() {
-    let cluster = cluster();
+    let cluster = start_cluster();
     use_on_route(&cluster, "moody");
+    // One pod's export predates an upgrade and a removal. The other's is current.
     cluster
         .install(&plugins::good(cluster.temp(), "gone", "1.0.0"))
         .ok();
-    let stale = pod(&cluster, "stale");
+    let stale_pod = pod_with_fallback(&cluster, "stale");
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
         .ok();
     cluster.remove("gone").ok();
-    let current = pod(&cluster, "current");
+    let current_pod = pod_with_fallback(&cluster, "current");
     stop(&cluster.members()[0]["pid"]);
 
-    let (stale_container, loaded) = start(&stale, ["gone"]);
-    let (mut current_container, _) = start(&current, []);
-    until_serves(&stale, "1.0.0");
-    until_serves(&current, "2.0.0");
-    assert!(loaded == [true]);
-    assert!(stale_container.said().contains(ANNOUNCED));
+    let stale_container = start_kong(&stale_pod);
+    let mut current_container = start_kong(&current_pod);
+    wait_for_version(&stale_pod, "1.0.0");
+    wait_for_version(&current_pod, "2.0.0");
+    assert!(has_loaded(&stale_pod, "gone"));
+    assert_contains(&stale_container.said(), FALLBACK_NOTICE);
 
+    // With the member back, only the stale pod has to reload.
     let _member = restart_member(&cluster);
-    until_serves(&stale, "2.0.0");
+    wait_for_version(&stale_pod, "2.0.0");
     until("the removed plugin to go", || {
-        stale.loaded()?.get("gone").is_none().then_some(())
+        stale_pod.loaded()?.get("gone").is_none().then_some(())
     });
-    until_status_has(
+    wait_for_status(
         &cluster,
         "stale: started from the fallback with gone 1.0.0, moody 1.0.0, because no member answered; the group",
     );
-    until_status_has(
+    wait_for_status(
         &cluster,
         "current: started from the fallback with moody 2.0.0, because no member answered\n",
     );
-    until_status_has(&cluster, "✔ Nothing needs attention.");
+    wait_for_status(&cluster, "✔ Nothing needs attention.");
     assert!(!current_container.said().contains("(SIGHUP) received"));
 
     // With a member, the fallback leaves no trace.
     current_container.stop("QUIT");
-    let restarted = current.start(&cluster);
-    assert!(!restarted.said().contains(ANNOUNCED));
+    let restarted = current_pod.start(&cluster);
+    assert!(!restarted.said().contains(FALLBACK_NOTICE));
     assert!(!cluster.kctl(&["status"]).ok().contains("current: started"));
 }
 
 #[test]
 fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected() {
-    let cluster = cluster();
-    let [mut damaged, mut strict, mut rejected] =
-        ["damaged", "strict", "rejected"].map(|id| pod(&cluster, id));
+    let cluster = start_cluster();
+    let [mut damaged_pod, mut strict_pod, mut rejected_pod] =
+        ["damaged", "strict", "rejected"].map(|id| pod_with_fallback(&cluster, id));
     let run = |pod: &Pod| {
         KctlOutput::from(
             pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
@@ -88,19 +86,14 @@ fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected(
         )
     };
     fs::write(
-        damaged.path("fallback/kong/plugins/moody/handler.lua"),
+        damaged_pod.path("fallback/kong/plugins/moody/handler.lua"),
         "return {}",
     )
     .unwrap();
-    let key = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
-    fs::write(
-        strict.path("agent.toml"),
-        format!("signed_by = [{key:?}]\n"),
-    )
-    .unwrap();
-    strict.set("KCTL_AGENT_CONFIG", &strict.path("agent.toml"));
+    require_signatures(&mut strict_pod);
 
-    let with_member = run(&damaged);
+    // While a member answers, damage only causes a warning, and a rejection is final.
+    let with_member = run(&damaged_pod);
     assert!(
         with_member
             .err
@@ -108,12 +101,13 @@ fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected(
         "{with_member:?}"
     );
     assert_eq!(with_member.ok(), "bundled,moody\n");
-    rejected.set("KCTL_GROUP", "other");
-    run(&rejected).fails_with("rejects this agent");
+    rejected_pod.set("KCTL_GROUP", "other");
+    run(&rejected_pod).fails_with("rejects this agent");
 
+    // Without a member, neither a damaged nor an unsigned fallback is used.
     stop(&cluster.members()[0]["pid"]);
-    damaged.set("KCTL_DIR", &damaged.path("new"));
-    damaged.set("KCTL_WAIT", "200ms");
-    run(&damaged).fails_with("NO_SPEC");
-    run(&strict).fails_with("SIGNATURE_MISSING");
+    damaged_pod.set("KCTL_DIR", &damaged_pod.path("new"));
+    damaged_pod.set("KCTL_WAIT", "200ms");
+    run(&damaged_pod).fails_with("NO_SPEC");
+    run(&strict_pod).fails_with("SIGNATURE_MISSING");
 }

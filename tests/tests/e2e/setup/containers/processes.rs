@@ -1,4 +1,5 @@
-//! Signals, exit codes, orphans, and an agent that fails.
+//! `kctl node-agent run` as the supervisor of a container: it forwards signals, returns its
+//! command's exit code, reaps orphans and restarts the agent.
 
 use std::fs;
 use std::io::Write as _;
@@ -12,37 +13,43 @@ use kctl_tests::shapes::text;
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
-use super::{script, until_left, until_serves, with_plugin};
+use super::{start_with_plugin_in_use, wait_for_version, wait_until_pod_has_left, write_script};
+
+// A process that a signal ends is reported as 128 plus the signal's number.
+const ENDED_BY_SIGQUIT: i32 = 131;
+const ENDED_BY_SIGKILL: i32 = 137;
+const ENDED_BY_SIGTERM: i32 = 143;
 
 #[test]
 fn kong_outlives_a_killed_agent_and_does_not_wait_for_a_stopped_one() {
-    let cluster = with_plugin();
+    let cluster = start_with_plugin_in_use();
     let pod = Pod::new(&cluster, "pod");
     let mut container = pod.start(&cluster);
     let master = container.master();
-    let first = container.agent().unwrap();
+    let first_agent = container.agent().unwrap();
 
-    kill(&first);
-    let second = until("another agent", || {
-        container.agent().filter(|agent| *agent != first)
+    kill(&first_agent);
+    let second_agent = until("another agent", || {
+        container.agent().filter(|agent| *agent != first_agent)
     });
     cluster
         .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
         .ok();
     assert_eq!(container.master(), master);
 
-    hold(&second);
+    // A frozen agent delays neither a reload nor the end of the container.
+    hold(&second_agent);
     let reloads = || container.said().matches("(SIGHUP) received").count();
     let before = reloads();
     signal(&container.pid(), "HUP");
     until("the reload in the log", || {
         (reloads() > before).then_some(())
     });
-    until_serves(&pod, "2.0.0");
+    wait_for_version(&pod, "2.0.0");
 
     assert_eq!(container.stop("TERM"), Some(0));
-    until_ended(&second);
-    until_left(&cluster);
+    until_ended(&second_agent);
+    wait_until_pod_has_left(&cluster);
 }
 
 #[test]
@@ -53,35 +60,38 @@ fn the_container_ends_with_the_code_of_its_command() {
     let mut container = pod.start(&cluster);
     let processes = container.descendants();
     kill(&container.master());
+
     // A real `kong start` stays above the master, and reports its death with 1.
     let code = if std::env::var_os("KCTL_TEST_KONG").is_some() {
         1
     } else {
-        137
+        ENDED_BY_SIGKILL
     };
     assert_eq!(container.exit_code(), Some(code));
-    processes
-        .into_iter()
-        .for_each(|pid| until_ended(&pid.into()));
+    for pid in processes {
+        until_ended(&pid.into());
+    }
 
-    // More than a pipe holds, and not even text.
-    let noisy = script(
+    // Output that is larger than a pipe, and not even text, is passed on completely.
+    let noisy_script = write_script(
         &pod,
         "noisy",
         "head -c 20000000 /dev/zero >&2; printf 'last words' >&2; exit 42",
     );
-    let mut container = pod.spawn(pod.under_run(&[&noisy, "kong", "docker-start"]));
+    let mut container = pod.spawn(pod.under_run(&[&noisy_script, "kong", "docker-start"]));
     assert_eq!(container.exit_code(), Some(42));
-    let said = container.said();
-    assert!(said.contains("\0last words"));
-    assert!(said.matches('\0').count() == 20_000_000);
-    let kept = fs::read_dir(pod.path("kctl/run"))
+    let log = container.said();
+    assert!(log.contains("\0last words"));
+    assert_eq!(log.matches('\0').count(), 20_000_000);
+
+    // The copy for the agent stays bounded.
+    let file_sizes = fs::read_dir(pod.path("kctl/run"))
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len());
-    assert!(kept.sum::<u64>() < 9 << 20);
+    assert!(file_sizes.sum::<u64>() < 9 << 20);
 
     assert_eq!(pod.start(&cluster).stop("INT"), Some(0));
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
 }
 
 #[test]
@@ -89,12 +99,13 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
     let cluster = Cluster::start(1, 1);
     let mut pod = Pod::new(&cluster, "pod");
 
-    let slow = script(
+    // An entrypoint that leaves an orphan, and takes long to start Kong.
+    let slow_script = write_script(
         &pod,
         "slow",
         "(sleep 0.2 & echo $! >orphan); touch started; sleep 100",
     );
-    let mut container = pod.spawn(pod.under_run(&[&slow, "kong", "docker-start"]));
+    let mut container = pod.spawn(pod.under_run(&[&slow_script, "kong", "docker-start"]));
     until("the entrypoint", || {
         Path::new(&pod.path("started")).exists().then_some(())
     });
@@ -105,26 +116,26 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
             .parse()
             .unwrap(),
     );
-    assert_eq!(container.stop("QUIT"), Some(143));
-    until_left(&cluster);
+    assert_eq!(container.stop("QUIT"), Some(ENDED_BY_SIGTERM));
+    wait_until_pod_has_left(&cluster);
 
     // A member that accepts connections and never answers.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent_member = TcpListener::bind("127.0.0.1:0").unwrap();
     pod.unset("KCTL_JOIN_TOKEN");
     pod.set(
         "KCTL_SERVER",
-        &format!("http://{}", silent.local_addr().unwrap()),
+        &format!("http://{}", silent_member.local_addr().unwrap()),
     );
     pod.set("KCTL_DIR", &pod.path("empty"));
     let mut container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
-    silent.set_nonblocking(true).unwrap();
-    let _asked = until("the boot gate", || silent.accept().ok());
-    assert_eq!(container.stop("QUIT"), Some(131));
+    silent_member.set_nonblocking(true).unwrap();
+    let _connection = until("the boot gate", || silent_member.accept().ok());
+    assert_eq!(container.stop("QUIT"), Some(ENDED_BY_SIGQUIT));
 }
 
 #[test]
 fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
-    let cluster = with_plugin();
+    let cluster = start_with_plugin_in_use();
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
     let admin = text(&cluster.nodes()[0], "admin").to_owned();
     let service =
@@ -144,7 +155,8 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
             201
         );
     }
-    // The name puts it into the first wave. The last one does not bake.
+
+    // This name sorts the pod into the first wave, which bakes. The last wave does not.
     let pod = Pod::new(&cluster, "first");
     let mut container = pod.start(&cluster);
 
@@ -159,26 +171,29 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
         "--detach",
     ];
     let operation = cluster.kctl(&args).ok();
-    until_serves(&pod, "2.0.0");
+    wait_for_version(&pod, "2.0.0");
     cluster.waits_for(operation.trim(), "BAKING");
 
+    // An open request keeps Kong draining after the signal.
     let mut client =
         TcpStream::connect(text(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
     client
         .write_all(b"GET /slow HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
         .unwrap();
     upstream.set_nonblocking(true).unwrap();
-    let (mut held, _) = until("the request", || upstream.accept().ok());
+    let (mut upstream_connection, _) = until("the request", || upstream.accept().ok());
+
     // As `kong quit` does it: the supervisor gets no signal.
     signal(&container.master(), "QUIT");
 
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
     cluster.waits_for(operation.trim(), "BAKING");
     cluster.promote(operation.trim());
     assert_eq!(cluster.wait_ended(operation.trim())["phase"], "Succeeded");
     assert!(container.is_running());
     assert!(container.agent().is_none());
-    held.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+    upstream_connection
+        .write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
         .unwrap();
     assert_eq!(container.exit_code(), Some(0));
 }

@@ -1,4 +1,5 @@
-//! The user's own settings of Kong and of the agent, and wrong ones.
+//! How `kctl node-agent run` combines its plugins with the user's own kong.conf, template and
+//! variables, and how it reports invalid variables.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,7 @@ use kctl_tests::plugins;
 use kctl_tests::shapes::text;
 use serde_json::json;
 
-use super::until_left;
+use super::{has_loaded, require_signatures, wait_until_pod_has_left};
 
 const TEMPLATE: &str = "\
 pid pids/nginx.pid;
@@ -27,17 +28,19 @@ http {
 ";
 
 #[test]
-fn the_users_files_and_variables_count_at_every_start() {
+fn the_users_files_and_variables_are_read_again_at_every_start() {
     let cluster = Cluster::start(1, 1);
     let mut pod = Pod::new(&cluster, "pod");
-    let own = plugins::needs_dict(cluster.temp(), "own", "1.0.0", "from_template", None);
+    // The user has a plugin of their own, a kong.conf, a template, and some variables.
+    let user_plugin = plugins::needs_dict(cluster.temp(), "own", "1.0.0", "from_template", None);
     let conf = format!(
         "prefix = {}\nnginx_daemon = off\nplugins = bundled,own\nlua_package_path = {}/?.lua;;\nlog_level = warn\n",
         pod.path("prefix"),
-        own.display()
+        user_plugin.display()
     );
     fs::write(pod.path("my.conf"), &conf).unwrap();
     fs::write(pod.path("my.template"), TEMPLATE).unwrap();
+
     for name in [
         "KONG_PREFIX",
         "KONG_NGINX_DAEMON",
@@ -46,6 +49,7 @@ fn the_users_files_and_variables_count_at_every_start() {
     ] {
         pod.unset(name);
     }
+
     pod.set("KONG_LOG_LEVEL", "notice");
     pod.set("KONG_NGINX_HTTP_LUA_SHARED_DICT", "from_variable 1m");
     fs::write(
@@ -58,7 +62,7 @@ fn the_users_files_and_variables_count_at_every_start() {
     pod.set("KCTL_SERVER", &format!("{member}, {member}"));
 
     let start = |pod: &Pod| {
-        let words = [
+        let args = [
             pod.kong(),
             "start",
             "-c",
@@ -66,21 +70,20 @@ fn the_users_files_and_variables_count_at_every_start() {
             "--nginx-conf",
             "my.template",
         ];
-        let container = pod.spawn(pod.under_run(&words));
+        let container = pod.spawn(pod.under_run(&args));
         pod.until_up(&cluster);
         container
     };
-    let loaded =
-        |pod: &Pod| ["own", "cached", "acl"].map(|name| pod.loaded().unwrap().get(name).is_some());
-    let dicts = |pod: &Pod| {
-        let rendered = fs::read_to_string(pod.path("prefix/nginx-kong.conf")).unwrap();
-        ["from_variable", "from_plugin"].map(|name| rendered.contains(name))
+    let has_dict = |pod: &Pod, name: &str| {
+        let nginx_conf = fs::read_to_string(pod.path("prefix/nginx-kong.conf")).unwrap();
+        nginx_conf.contains(name)
     };
 
+    // kctl adds its plugin and that plugin's dictionary to all of this.
     let mut container = start(&pod);
-    let cached = plugins::needs_dict(cluster.temp(), "cached", "1.0.0", "from_plugin", None);
+    let kctl_plugin = plugins::needs_dict(cluster.temp(), "cached", "1.0.0", "from_plugin", None);
     let setting = "nginx_http_lua_shared_dict=from_plugin 1m";
-    let path = cached.to_str().unwrap();
+    let path = kctl_plugin.to_str().unwrap();
     cluster
         .kctl(&[
             "plugin",
@@ -92,22 +95,31 @@ fn the_users_files_and_variables_count_at_every_start() {
             "--set-nginx",
         ])
         .ok();
-    assert_eq!((loaded(&pod), dicts(&pod)), ([true; 3], [true; 2]));
+    assert!(has_loaded(&pod, "own"));
+    assert!(has_loaded(&pod, "cached"));
+    assert!(has_loaded(&pod, "acl"));
+    assert!(has_dict(&pod, "from_variable"));
+    assert!(has_dict(&pod, "from_plugin"));
     assert_eq!(pod.view(&cluster).unwrap()["conditions"], json!([]));
     assert_eq!(container.stop("QUIT"), Some(0));
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
 
+    // At the next start, a new variable replaces the user's list. kctl's plugin stays.
     pod.set("KONG_PLUGINS", "acl");
     let _container = start(&pod);
-    assert_eq!(
-        (loaded(&pod), dicts(&pod)),
-        ([false, true, true], [true; 2])
-    );
+    assert!(!has_loaded(&pod, "own"));
+    assert!(has_loaded(&pod, "cached"));
+    assert!(has_loaded(&pod, "acl"));
+    assert!(has_dict(&pod, "from_variable"));
+    assert!(has_dict(&pod, "from_plugin"));
+
+    // A removal takes only kctl's additions away.
     cluster.remove("cached").ok();
-    assert_eq!(
-        (loaded(&pod), dicts(&pod)),
-        ([false, false, true], [true, false])
-    );
+    assert!(!has_loaded(&pod, "own"));
+    assert!(!has_loaded(&pod, "cached"));
+    assert!(has_loaded(&pod, "acl"));
+    assert!(has_dict(&pod, "from_variable"));
+    assert!(!has_dict(&pod, "from_plugin"));
     assert_eq!(fs::read_to_string(pod.path("my.conf")).unwrap(), conf);
 }
 
@@ -118,24 +130,23 @@ fn the_command_does_not_run_if_the_boot_gate_fails() {
         .install(&plugins::good(cluster.temp(), "unsigned", "1.0.0"))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
-    let key = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
-    fs::write(pod.path("agent.toml"), format!("signed_by = [{key:?}]\n")).unwrap();
-    pod.set("KCTL_AGENT_CONFIG", &pod.path("agent.toml"));
+    require_signatures(&mut pod);
 
-    let ran = pod
+    // The arguments look like a start of Kong. If the command ran, it would create these files.
+    let output = pod
         .under_run(&["touch", "kong", "docker-start"])
         .output()
         .unwrap();
-    KctlOutput::from(ran).fails_with("SIGNATURE_MISSING");
+    KctlOutput::from(output).fails_with("SIGNATURE_MISSING");
     assert!(!Path::new(&pod.path("docker-start")).exists());
-    until_left(&cluster);
+    wait_until_pod_has_left(&cluster);
 }
 
 #[test]
 fn wrong_variables_are_named_and_change_nothing() {
     let temp = tempfile::tempdir().unwrap();
     let server = ("KCTL_SERVER", "http://127.0.0.1:1");
-    for (variables, words) in [
+    for (variables, expected_text) in [
         (&[][..], "neither KCTL_JOIN_TOKEN nor KCTL_SERVER"),
         (&[("KCTL_JOIN_TOKEN", "half")], "TOKEN_MISTYPED"),
         (
@@ -177,7 +188,11 @@ fn wrong_variables_are_named_and_change_nothing() {
         run.env("KCTL_DIR", "dir")
             .env("KCTL_TEST_ETC", "etc")
             .envs(variables.iter().copied());
-        KctlOutput::from(run.output().unwrap()).fails_with(words);
-        assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 0, "{words}");
+        KctlOutput::from(run.output().unwrap()).fails_with(expected_text);
+        assert_eq!(
+            fs::read_dir(temp.path()).unwrap().count(),
+            0,
+            "{expected_text}"
+        );
     }
 }

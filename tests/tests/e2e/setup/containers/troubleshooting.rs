@@ -1,4 +1,4 @@
-//! Pods that cannot start, pods that have gone, and the doctor in a pod.
+//! What kctl reports about pods that cannot start or have disappeared, and the doctor in a pod.
 
 use std::fs;
 
@@ -9,10 +9,11 @@ use kctl_tests::process::stop;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-use super::with_plugin;
+use super::start_with_plugin_in_use;
+use crate::fixtures::exit_code;
 
 /// A plugin that loads on the first node, and a pod in which it misses a module.
-fn with_other_image() -> (Cluster, Pod) {
+fn start_with_incompatible_pod() -> (Cluster, Pod) {
     let cluster = Cluster::start(1, 1);
     let code = "if os.getenv('OTHER_IMAGE') then require 'ours' end";
     cluster
@@ -23,8 +24,8 @@ fn with_other_image() -> (Cluster, Pod) {
     (cluster, pod)
 }
 
-/// Without the old workers that a reload leaves for a moment.
-fn attention(cluster: &Cluster) -> Vec<Value> {
+/// The problems in `kctl status`, except the old workers that a reload leaves for a moment.
+fn problems(cluster: &Cluster) -> Vec<Value> {
     let all = cluster.json(&["status"])["attention"]
         .as_array()
         .unwrap()
@@ -34,32 +35,32 @@ fn attention(cluster: &Cluster) -> Vec<Value> {
         .collect()
 }
 
-fn assert_named(cluster: &Cluster) {
+fn assert_start_failure_is_reported(cluster: &Cluster) {
     let status = cluster.kctl(&["status"]).out;
-    for words in [
+    for expected_text in [
         "pod: Kong 3.",
         "because of tracer 1.0.0",
         "module 'ours' not found",
         "START_FAILED",
     ] {
-        assert!(status.contains(words), "{words}: {status}");
+        assert!(status.contains(expected_text), "{expected_text}: {status}");
     }
     assert!(
         status.contains("kctl plugin lint --installed --kong 3."),
         "{status}"
     );
-    assert_eq!(attention(cluster).len(), 1, "{status}");
+    assert_eq!(problems(cluster).len(), 1, "{status}");
 }
 
 #[test]
 fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
-    let (cluster, pod) = with_other_image();
+    let (cluster, pod) = start_with_incompatible_pod();
 
     assert_ne!(
         pod.spawn(pod.under_run(&[pod.kong(), "start"])).exit_code(),
         Some(0)
     );
-    assert_named(&cluster);
+    assert_start_failure_is_reported(&cluster);
     let overview = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
     until("the page to name the pod, without a link to a node", || {
         let page = cluster.page(&overview)?.1.to_string();
@@ -69,13 +70,13 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
     cluster
         .install(&plugins::good(cluster.temp(), "tracer", "2.0.0"))
         .ok();
-    assert_eq!(attention(&cluster), [Value::Null; 0]);
+    assert_eq!(problems(&cluster), [Value::Null; 0]);
     pod.start(&cluster);
 }
 
 #[test]
-fn a_job_that_retries_such_a_kong_is_ended_and_named() {
-    let (cluster, mut pod) = with_other_image();
+fn a_job_that_keeps_retrying_a_failing_start_is_ended_and_reported() {
+    let (cluster, mut pod) = start_with_incompatible_pod();
     pod.set("KONG_NGINX_DAEMON", "on");
     let wait_for_db = format!("until {} start; do sleep 1; done", pod.kong());
 
@@ -84,37 +85,39 @@ fn a_job_that_retries_such_a_kong_is_ended_and_named() {
             .exit_code(),
         Some(0)
     );
-    assert_named(&cluster);
+    assert_start_failure_is_reported(&cluster);
 }
 
 #[test]
-fn pods_that_went_without_a_goodbye_make_no_result_partial() {
+fn pods_that_ended_without_deregistering_do_not_make_an_install_partial() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let pods = ["killed", "deleted"].map(|id| Pod::new(&cluster, id));
-    let [killed, mut deleted] = pods.each_ref().map(|pod| pod.start(&cluster));
+    let [killed_container, mut deleted_container] = pods.each_ref().map(|pod| pod.start(&cluster));
     let install = |name| {
         cluster
             .install(&plugins::good(cluster.temp(), name, "1.0.0"))
             .ok()
     };
 
-    drop(killed);
-    let said = install("first");
-    assert!(said.contains("2/2 nodes"), "{said}");
-    assert!(said.contains("Not checked: killed"), "{said}");
+    // One pod is killed.
+    drop(killed_container);
+    let stdout = install("first");
+    assert!(stdout.contains("2/2 nodes"), "{stdout}");
+    assert!(stdout.contains("Not checked: killed"), "{stdout}");
 
+    // The other stops cleanly, but while no member can hear it.
     stop(&cluster.members()[0]["pid"]);
-    assert_eq!(deleted.stop("QUIT"), Some(0));
+    assert_eq!(deleted_container.stop("QUIT"), Some(0));
     let _member = Daemon::member(&cluster.member_config(1));
     until("the member", || {
         (cluster.kctl(&["status"]).code == 0).then_some(())
     });
-    let said = install("second");
-    assert!(said.contains("1/1 node "), "{said}");
-    assert!(said.contains("Not checked: deleted, killed"), "{said}");
+    let stdout = install("second");
+    assert!(stdout.contains("1/1 node "), "{stdout}");
+    assert!(stdout.contains("Not checked: deleted, killed"), "{stdout}");
 
-    let items = attention(&cluster);
-    assert!(items.len() == 1, "{items:#?}");
+    let items = problems(&cluster);
+    assert_eq!(items.len(), 1, "{items:#?}");
     assert!(
         items[0]["fix"].as_str().unwrap().starts_with("nothing"),
         "{items:#?}"
@@ -123,34 +126,34 @@ fn pods_that_went_without_a_goodbye_make_no_result_partial() {
 
 #[test]
 fn the_doctor_reads_the_variables_of_a_container() {
-    let cluster = with_plugin();
+    let cluster = start_with_plugin_in_use();
     let mut pod = Pod::new(&cluster, "pod");
     let doctor = |pod: &Pod| {
         let kctl = kctl_binary();
-        let words = [
+        let args = [
             kctl.to_str().unwrap(),
             "doctor",
             "--local",
             "--kong",
             pod.kong(),
         ];
-        KctlOutput::from(pod.command(&words).output().unwrap())
+        KctlOutput::from(pod.command(&args).output().unwrap())
     };
 
     let mut container = pod.start(&cluster);
-    let passed = doctor(&pod).ok();
-    assert!(passed.contains("1 besides the bundled"), "{passed}");
+    let stdout = doctor(&pod).ok();
+    assert!(stdout.contains("1 besides the bundled"), "{stdout}");
     assert_eq!(container.stop("QUIT"), Some(0));
 
     // Without `run`, and without a kong.conf.
     fs::remove_dir_all(pod.path("prefix")).unwrap();
     pod.set("KONG_PLUGINS", "bundled,moody");
-    let found = doctor(&pod);
-    assert!(found.code == 1, "{found:?}");
-    assert!(found.out.contains("moody"), "{found:?}");
+    let output = doctor(&pod);
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert!(output.out.contains("moody"), "{output:?}");
     assert!(
-        found.out.contains("set KONG_LUA_PACKAGE_PATH="),
-        "{found:?}"
+        output.out.contains("set KONG_LUA_PACKAGE_PATH="),
+        "{output:?}"
     );
-    assert!(!found.out.contains("CONF_MISSING"), "{found:?}");
+    assert!(!output.out.contains("CONF_MISSING"), "{output:?}");
 }

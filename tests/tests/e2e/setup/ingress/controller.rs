@@ -9,26 +9,33 @@ use kctl_tests::web::block_on;
 use serde_json::{Value, json};
 
 /// Starts nodes that have neither a database nor a declarative file, and an Admin API with TLS only.
-pub fn pods(count: usize, more: &[(&str, &str)]) -> Cluster {
+pub fn start_pods(count: usize, extra_settings: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start_with(1, count, &["--no-restart"]);
     for pod in cluster.nodes() {
         reshape(
             &pod,
             &[
                 &[("database", "off"), ("admin_listen", &admin_listen(&pod))],
-                more,
+                extra_settings,
             ]
             .concat(),
         );
     }
     until("the agents to report the restarted Kongs", || {
         let nodes = cluster.json(&["node", "list"]);
-        let awaits = |n: &Value| {
-            n["kong_state"] == "running"
-                && n["ready"] == false
-                && !n["conditions"].to_string().contains("NOT_READY")
+
+        // Such a Kong is not ready before its first configuration, and that is no fault.
+        let awaits_configuration = |node: &Value| {
+            node["kong_state"] == "running"
+                && node["ready"] == false
+                && !node["conditions"].to_string().contains("NOT_READY")
         };
-        nodes.as_array().unwrap().iter().all(awaits).then_some(())
+        nodes
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(awaits_configuration)
+            .then_some(())
     });
     cluster
 }
@@ -37,11 +44,15 @@ pub fn admin_address(pod: &Value) -> &str {
     text(pod, "admin").trim_start_matches("http://")
 }
 
+/// The chart's `admin_listen`: TLS on IPv4, and on IPv6 if this machine has it.
 pub fn admin_listen(pod: &Value) -> String {
     let address = admin_address(pod);
-    let ipv6 = address.replace("127.0.0.1", "[::1]");
-    let ipv6 = TcpListener::bind("[::1]:0").map(|_| format!(", {ipv6} http2 ssl"));
-    format!("{address} http2 ssl{}", ipv6.unwrap_or_default())
+    let ipv4 = format!("{address} http2 ssl");
+    if TcpListener::bind("[::1]:0").is_err() {
+        return ipv4;
+    }
+    let ipv6 = ipv4.replace("127.0.0.1", "[::1]");
+    format!("{ipv4}, {ipv6}")
 }
 
 /// The plugin entity of a KongPlugin on the route `/r`.
@@ -59,6 +70,7 @@ pub fn cluster_plugin(plugin: &str, name: &str) -> Value {
     json!({ "name": plugin, "tags": tags("KongClusterPlugin", name) })
 }
 
+/// The tags with which the controller marks the entity of a Kubernetes object.
 fn tags(kind: &str, name: &str) -> [String; 4] {
     [
         format!("k8s-name:{name}"),
@@ -69,19 +81,20 @@ fn tags(kind: &str, name: &str) -> [String; 4] {
 }
 
 /// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
-pub fn post(pod: &Value, plugins: &[Value]) {
+pub fn post_plugins(pod: &Value, plugins: &[Value]) {
     let service = json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [{ "name": "r", "paths": ["/r"] }] });
-    post_whole(
+    post_config(
         pod,
         &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }),
     );
 }
 
-pub fn post_whole(pod: &Value, config: &Value) {
+pub fn post_config(pod: &Value, config: &Value) {
     let url = format!(
         "https://{}/config?check_hash=1&flatten_errors=1",
         admin_address(pod)
     );
+
     // Kong has made its own certificate, and the chart tells the controller not to verify it.
     let client = || {
         kctl_net::http::direct()

@@ -1,4 +1,5 @@
-//! Today's commands go on with released directories of `--local`, releases in Go and exports.
+//! Today's commands work on what a released kctl left behind: directories of `--local`, with
+//! plugins in Lua and in Go, and exports.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,22 +20,25 @@ use kctl_tests::shapes::{kong, reshape, text};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
-use super::{Released, assert_keeps};
+use super::{ReleaseArchive, assert_no_field_lost};
+use crate::fixtures::output::assert_contains;
 
 const COMMIT: &str = "32f999f";
 
 /// A recorded Kong with its directory of `--local`, as after a reboot.
 struct Machine {
-    released: Released,
+    released: ReleaseArchive,
     dir: PathBuf,
     node: Value,
 }
 
 impl Machine {
+    /// Starts a Kong on the folder `part` of the archive.
     fn start(part: &str) -> Self {
-        let released = Released::of(COMMIT);
+        let released = ReleaseArchive::unpack(COMMIT);
         let dir = released.path(part);
-        let moved = |file| {
+        // The files name the directory in which they were recorded.
+        let read_relocated = |file| {
             let recorded = fs::read_to_string(dir.join(file)).unwrap();
             recorded.replace(
                 &format!("/tmp/kctl-{COMMIT}"),
@@ -47,10 +51,12 @@ impl Machine {
             "kctl/state/agent/kong.json",
             "kctl/state/agent/kong_env",
         ] {
-            fs::write(dir.join(file), moved(file)).unwrap();
+            fs::write(dir.join(file), read_relocated(file)).unwrap();
         }
+
+        // The edited ledger needs a new checksum.
         let file = "kctl/state/agent/ledger";
-        let ledger = moved(file);
+        let ledger = read_relocated(file);
         let (_checksum, body) = ledger.split_once('\n').unwrap();
         fs::write(
             dir.join(file),
@@ -114,14 +120,15 @@ fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
         ("configs", "config history"),
     ] {
         let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
-        let now: Value = serde_json::from_str(&machine.kctl(&args)).unwrap();
-        assert_keeps(
+        let current: Value = serde_json::from_str(&machine.kctl(&args)).unwrap();
+        assert_no_field_lost(
             &machine.released.json(&format!("local/history-{name}.json")),
-            &now,
+            &current,
             name,
         );
     }
 
+    // Undo the recorded removal, change of configuration and upgrade.
     machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
     machine.until_served("x-saved", "0.1.0");
     machine.kctl(&["config", "undo", "--yes"]);
@@ -132,22 +139,24 @@ fn a_local_directory_keeps_its_history_and_each_change_can_be_undone() {
 
 #[test]
 fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
+    // The recorded plugin answers every request with this status.
     const TEAPOT: [u16; 2] = [418; 2];
     if !cfg!(all(target_arch = "x86_64", target_env = "gnu")) {
         return skip("the recorded executable needs amd64 and glibc");
     }
+
     let machine = Machine::start("go");
     let servers = || processes(&machine.dir, "teapot");
-    let recorded = servers()[0];
+    let first_server = servers()[0];
     assert_eq!(answers(&machine.node), TEAPOT);
-    assert!(
-        fs::read_to_string(format!("/proc/{recorded}/environ"))
-            .unwrap()
-            .contains("REALM=shop")
+    assert_contains(
+        &fs::read_to_string(format!("/proc/{first_server}/environ")).unwrap(),
+        "REALM=shop",
     );
 
+    // Reading keeps the server, and a reload replaces it.
     machine.kctl(&["status"]);
-    assert_eq!(servers(), [recorded]);
+    assert_eq!(servers(), [first_server]);
     machine.kctl(&[
         "plugin",
         "install",
@@ -155,7 +164,7 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
             .to_str()
             .unwrap(),
     ]);
-    assert!(!servers().contains(&recorded));
+    assert!(!servers().contains(&first_server));
     assert_eq!(answers(&machine.node), TEAPOT);
 
     machine.kctl(&["plugin", "remove", "teapot", "--yes"]);
@@ -168,21 +177,21 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
 
 #[test]
 fn the_state_of_local_agents_loses_no_field() {
-    let released = Released::of(COMMIT);
+    let released = ReleaseArchive::unpack(COMMIT);
     for part in ["local", "go"] {
         let dir = released.path(&format!("{part}/kctl/state/agent"));
         let ledger = fs::read_to_string(dir.join("ledger")).unwrap();
         let (_checksum, body) = ledger.split_once('\n').unwrap();
-        assert_keeps(
+        assert_no_field_lost(
             &serde_json::from_str(body).unwrap(),
             &Ledger::peek(&dir).unwrap(),
             part,
         );
 
-        let memory = released.json(&format!("{part}/kctl/state/agent/kong.json"));
-        assert_keeps(
-            &memory,
-            &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(),
+        let adapter_state = released.json(&format!("{part}/kctl/state/agent/kong.json"));
+        assert_no_field_lost(
+            &adapter_state,
+            &serde_json::from_value::<AdapterState>(adapter_state.clone()).unwrap(),
             part,
         );
     }
@@ -190,12 +199,12 @@ fn the_state_of_local_agents_loses_no_field() {
 
 #[test]
 fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
-    let released = Released::of(COMMIT);
+    let released = ReleaseArchive::unpack(COMMIT);
     let hello = plugins::good(released.0.path(), "hello", "1.0.0");
     for (part, plugin) in [("export", "alpha"), ("export-go", "teapot")] {
         let dir = released.path(part);
         let manifest = released.json(&format!("{part}/{MANIFEST}"));
-        assert_keeps(
+        assert_no_field_lost(
             &manifest,
             &serde_json::from_value::<Manifest>(manifest.clone()).unwrap(),
             part,

@@ -1,11 +1,12 @@
-//! Every released method and field is still there, with its name, number and type. The names are also those of the JSON.
+//! The gRPC protocol only grows: every released method and field keeps its name, number and type.
+//! The names matter too, because the JSON of the REST API uses them.
 
 use std::collections::BTreeSet;
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-use super::{RELEASES, Released};
+use super::{RELEASES, ReleaseArchive};
 
 /// One line for each method and field.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
@@ -17,20 +18,20 @@ fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
         .filter(|f| f.package().starts_with("kctl"))
     {
         for service in &file.service {
-            lines.extend(service.method.iter().map(|m| {
-                let input = (m.client_streaming(), m.input_type());
-                let output = (m.server_streaming(), m.output_type());
+            lines.extend(service.method.iter().map(|method| {
+                let input = (method.client_streaming(), method.input_type());
+                let output = (method.server_streaming(), method.output_type());
                 format!(
                     "rpc {}.{}/{} {input:?} {output:?}",
                     file.package(),
                     service.name(),
-                    m.name()
+                    method.name()
                 )
             }));
         }
-        file.message_type
-            .iter()
-            .for_each(|message| add_fields(file.package(), message, &mut lines));
+        for message in &file.message_type {
+            add_fields(file.package(), message, &mut lines);
+        }
         assert!(file.enum_type.is_empty(), "list the values of enums too");
     }
     lines
@@ -38,32 +39,35 @@ fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
 
 fn add_fields(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<String>) {
     let name = format!("{scope}.{}", message.name());
-    lines.extend(message.field.iter().map(|f| {
-        let oneof = f
+    lines.extend(message.field.iter().map(|field| {
+        let oneof = field
             .oneof_index
             .map(|index| message.oneof_decl[index as usize].name());
         format!(
             "{name}.{} = {}: {:?} {:?} {} {oneof:?}",
-            f.name(),
-            f.number(),
-            f.label(),
-            f.r#type(),
-            f.type_name()
+            field.name(),
+            field.number(),
+            field.label(),
+            field.r#type(),
+            field.type_name()
         )
     }));
-    message
-        .nested_type
-        .iter()
-        .for_each(|nested| add_fields(&name, nested, lines));
+
+    for nested in &message.nested_type {
+        add_fields(&name, nested, lines);
+    }
 }
 
 #[test]
 fn the_protocol_only_grows() {
-    let now = declarations(kctl_shared::proto::DESCRIPTORS);
+    let current = declarations(kctl_shared::proto::DESCRIPTORS);
     for commit in RELEASES {
-        let then = declarations(&std::fs::read(Released::of(commit).path("protocol.bin")).unwrap());
-        assert!(then.len() > 400, "{}", then.len());
-        let lost: Vec<_> = then.difference(&now).collect();
+        let recorded = declarations(
+            &std::fs::read(ReleaseArchive::unpack(commit).path("protocol.bin")).unwrap(),
+        );
+        // Guard against a comparison with nothing.
+        assert!(recorded.len() > 400, "{}", recorded.len());
+        let lost: Vec<_> = recorded.difference(&current).collect();
         assert!(lost.is_empty(), "of {commit}: {lost:#?}");
     }
 }

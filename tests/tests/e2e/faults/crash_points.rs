@@ -36,19 +36,19 @@ fn power_cut_at_every_point_1() {
 }
 
 #[test]
-#[ignore = "tests/soak runs it"]
+#[ignore = "tests/scripts/soak runs it"]
 fn power_cut_at_every_point_2() {
     inject_at_points("power", Shard { index: 1, count: 4 });
 }
 
 #[test]
-#[ignore = "tests/soak runs it"]
+#[ignore = "tests/scripts/soak runs it"]
 fn power_cut_at_every_point_3() {
     inject_at_points("power", Shard { index: 2, count: 4 });
 }
 
 #[test]
-#[ignore = "tests/soak runs it"]
+#[ignore = "tests/scripts/soak runs it"]
 fn power_cut_at_every_point_4() {
     inject_at_points("power", Shard { index: 3, count: 4 });
 }

@@ -168,7 +168,7 @@ fn a_value_that_an_undo_drops_returns_with_its_field() {
 }
 
 #[test]
-#[ignore = "takes long; tests/soak runs it"]
+#[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
     let first = number("KCTL_TEST_SEED", 0);
     let length = number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();

@@ -1,6 +1,6 @@
 //! Replaces the members and agents of a released build one by one, while operations run.
 //!
-//! `KCTL_TEST_RELEASED` names the released `kctl`. `tests/soak` builds it from git.
+//! `KCTL_TEST_RELEASED` names the released `kctl`. `tests/scripts/soak` builds it from git.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -85,7 +85,7 @@ impl Upgrade {
 }
 
 #[test]
-#[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/soak builds them"]
+#[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
 fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
         return skip("KCTL_TEST_RELEASED names no executable");

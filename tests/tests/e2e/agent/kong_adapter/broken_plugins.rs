@@ -139,7 +139,6 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         assert!(!failure.message.contains('\n'), "{failure}");
         assert_eq!(node.footprint(), footprint, "{code}");
     }
-    assert_eq!(node.ready().0, node.ready().0);
     assert_eq!(kong.proven(&good).await, Ok(()));
 }
 

@@ -40,12 +40,11 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{
-    Entity, Failure, KongFacts, LatePlane, Purpose, ReleaseRef, Shipped, StepWord,
-};
+use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, Purpose, Shipped, StepWord};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
+pub use crate::wanted::WantedPlugins;
 pub use admin_api::Credentials;
 pub(crate) use installation::resolve::extras_list;
 pub use logs::error_log::Crash;
@@ -54,52 +53,6 @@ pub use logs::uncaught::UncaughtError;
 /// Name, for messages, of a declarative configuration that is in no file.
 // RENAME: POSTED_CONFIG_NAME
 pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";
-
-/// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct WantedPlugins {
-    /// Must be listed in `plugins` and proven loaded from `link_dir`.
-    pub listed: BTreeMap<PluginName, ReleaseRef>,
-    /// Must not be listed.
-    pub unlisted: BTreeSet<PluginName>,
-    /// Directory whose `?.lua` and `?/init.lua` stand before the user's own `lua_package_path`; `None`: no entry of
-    /// ours.
-    #[serde(rename = "generation")]
-    pub link_dir: Option<PathBuf>,
-}
-
-impl WantedPlugins {
-    /// Lists the release, or with `None` unlists the plugin.
-    pub fn change(&mut self, plugin: &PluginName, release: Option<&ReleaseRef>) {
-        self.unlisted.remove(plugin);
-        match release {
-            Some(release) => {
-                self.listed.insert(plugin.clone(), release.clone());
-            }
-            None => {
-                self.listed.remove(plugin);
-                self.unlisted.insert(plugin.clone());
-            }
-        }
-    }
-
-    /// The listed releases that a plugin server runs.
-    // RENAME: go_releases
-    pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
-        self.listed
-            .iter()
-            .filter(|(_, release)| !release.runtime.is_lua())
-    }
-
-    /// The nginx settings that the listed plugins need in kong.conf.
-    pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        self.listed
-            .values()
-            .flat_map(ReleaseRef::sets)
-            .cloned()
-            .collect()
-    }
-}
 
 /// The state of a node's Kong, read without changing anything.
 #[derive(Clone, Debug, Default, PartialEq)]

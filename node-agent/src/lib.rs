@@ -23,6 +23,7 @@
 pub mod action;
 pub mod agent;
 pub mod attempts;
+mod blocking;
 pub mod boot_gate;
 pub mod certificates;
 pub mod config;
@@ -52,6 +53,7 @@ pub mod takeovers;
 #[cfg(test)]
 mod test_spec;
 pub mod traffic;
+mod wanted;
 
 use kctl_net::daemon::Daemon;
 

@@ -42,14 +42,13 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::{DUMP, Failure, Placement};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::config::Config;
-use crate::gateway::WantedPlugins;
 use crate::relocation;
+use crate::wanted::WantedPlugins;
 pub(crate) use discovered::build_go_artifact;
 pub(crate) use disk::failed;
 use disk::make_dirs;
@@ -68,15 +67,6 @@ pub struct Packages {
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
     integrity_cache: Arc<Mutex<integrity::IntegrityCache>>,
     discovery_cache: Arc<Mutex<discovered::DiscoveryCache>>,
-}
-
-/// Runs disk work in another thread, so that the agent's only thread is not blocked.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work_dir: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    spawn_blocking(work_dir)
-        .await
-        .unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
 }
 
 /// The plugin's own directory of a release with the method `store`.

@@ -6,6 +6,10 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
+/// The `PATH` for a command, if the agent has none to pass on.
+pub(crate) const DEFAULT_PATH: &str =
+    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// Against one process of normal priority, a process that is this much nicer gets a quarter of a core.
 const NICENESS: i32 = 5;
 

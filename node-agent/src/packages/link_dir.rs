@@ -20,9 +20,10 @@ use kctl_shared::spec::{Failure, Placement};
 use super::Packages;
 use super::disk::{failed, make_dirs, sync_dirs, write_new};
 use crate::durable;
-use crate::gateway::{WantedPlugins, extras_list};
+use crate::gateway::extras_list;
 use crate::guarded;
 use crate::reconcile::Conflicts;
+use crate::wanted::WantedPlugins;
 
 /// The relative path from the directory of `path` in a link directory to the Lua directory. Relative links still work if
 /// that is mounted elsewhere.

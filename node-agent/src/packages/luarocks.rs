@@ -16,9 +16,9 @@ use kctl_shared::spec::Failure;
 use super::disk::{failed, write_all_new, write_new};
 use super::work_dir::WorkDir;
 use crate::config::Config;
-use crate::gateway::installation::cli::DEFAULT_PATH;
 use crate::gateway::installation::locate;
 use crate::guarded;
+use crate::process_group::DEFAULT_PATH;
 use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
@@ -183,7 +183,7 @@ impl Luarocks {
             format!("{stem}.all.rock")
         };
 
-        super::blocking({
+        crate::blocking::run_blocking({
             let input_file = source.join(&file);
             let package = package.clone();
             let source = source.clone();

@@ -23,10 +23,11 @@ use kctl_shared::spec::{Failure, ReleaseRef, Runtime};
 use super::disk::{failed, make_dirs, sync_all, sync_dirs, write_all_new};
 use super::slot::Note;
 use super::tree::RockTree;
-use super::{Packages, blocking, path_method};
+use super::{Packages, path_method};
+use crate::blocking::run_blocking;
 use crate::durable;
-use crate::gateway::WantedPlugins;
 use crate::guarded::{self, Place};
+use crate::wanted::WantedPlugins;
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const FILE_OVERHEAD_BYTES: u64 = 4096;
@@ -161,7 +162,7 @@ impl Packages {
         lua_path: Option<&str>,
     ) -> Result<(), Failure> {
         let artifact: Blob = artifact.into();
-        let package = blocking({
+        let package = run_blocking({
             let plugin = plugin.clone();
             let release = release.clone();
             let artifact = artifact.clone();
@@ -188,7 +189,7 @@ impl Packages {
             .apply_method(&package, release, &draft, lua_path)
             .await?;
 
-        let is_verified = blocking({
+        let is_verified = run_blocking({
             let target = target.clone();
             let packages = self.clone();
             move || {

@@ -32,8 +32,8 @@ use super::keeper_copy::OWN_PROGRAM;
 use super::output::Output;
 use super::{RECORD_FILE, Server};
 use crate::directory_lock::lock_with_timeout;
-use crate::gateway::installation::cli::DEFAULT_PATH;
 use crate::gateway::process::ProcessTree;
+use crate::process_group::DEFAULT_PATH;
 
 /// The name under which kctl's executable is the keeper.
 pub const PROGRAM: &str = "kctl-keeper";

@@ -16,8 +16,9 @@ use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 
 use super::Session;
+use crate::blocking::run_blocking;
 use crate::leader::{self, TIMEOUTS};
-use crate::packages::{Packages, blocking};
+use crate::packages::Packages;
 
 impl Session {
     /// Starts the upload in a task of its own, so that the stream continues.
@@ -59,7 +60,7 @@ async fn pack_and_upload(
     url: &str,
     dialer: &Dialer,
 ) -> Result<(), Fault> {
-    let (mut package, artifact) = blocking(move || packages.artifact(&found))
+    let (mut package, artifact) = run_blocking(move || packages.artifact(&found))
         .await
         .map_err(|failure| Fault::new(failure.code, failure.message))?;
     let channel = dialer.connect(url, TIMEOUTS).await?;

@@ -28,9 +28,6 @@ const MAX_OUTPUT: u64 = 256 << 10;
 /// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
 
-pub(crate) const DEFAULT_PATH: &str =
-    "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
 /// Commands that write nginx.conf.
 const RENDERING_COMMANDS: [&str; 4] = ["prepare", "reload", "restart", "start"];
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::cli::DEFAULT_PATH;
 use crate::gateway::process;
+use crate::process_group::DEFAULT_PATH;
 
 /// Kong's default.
 // RENAME: DEFAULT_PREFIX

@@ -19,11 +19,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Failure, KongRole};
 
+use crate::blocking::run_blocking;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
-use crate::packages::blocking;
 use crate::servers::{Clients, Server};
 pub(crate) use groups::ServerGroups;
 
@@ -122,7 +122,7 @@ impl Kong {
                 }
                 server.start()
             };
-            blocking(start).await?;
+            run_blocking(start).await?;
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Kong {
             Some(tree) => Clients::after(tree),
         };
         let prefix = self.prefix().to_owned();
-        blocking(move || {
+        run_blocking(move || {
             server.set_up(user.as_ref(), &variables, &prefix)?;
             server.record_clients(&clients)
         })

@@ -10,6 +10,7 @@ use kctl_shared::spec::{Failure, KongRole};
 use serde_json::Value;
 
 use super::identity::workers_user;
+use crate::blocking::run_blocking;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::kong_env::KongEnv;
@@ -17,7 +18,6 @@ use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
-use crate::packages::blocking;
 use crate::servers::{self, Server};
 
 /// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
@@ -42,7 +42,7 @@ impl Kong {
             )?;
             self.check_only_server(&server, edited).await?;
             self.set_up_server(&server).await?;
-            blocking(move || server.try_out()).await?;
+            run_blocking(move || server.try_out()).await?;
         }
         Ok(())
     }

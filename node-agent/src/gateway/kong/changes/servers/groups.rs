@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::spec::Failure;
 
+use crate::blocking::run_blocking;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessId;
-use crate::packages::blocking;
 use crate::servers::Server;
 
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Kong {
         }
 
         let server = server.clone();
-        let outcome = blocking(move || server.join(master.pid)).await;
+        let outcome = run_blocking(move || server.join(master.pid)).await;
         self.server_groups
             .lock()
             .moves
@@ -79,7 +79,7 @@ impl Kong {
             to_stop.iter().for_each(Server::stop);
             Ok(to_stop)
         };
-        let stopped = blocking(move_or_stop).await?;
+        let stopped = run_blocking(move_or_stop).await?;
         self.server_groups.lock().left_to_master = stopped;
         Ok(())
     }

@@ -10,10 +10,10 @@ use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::Failure;
 
 use super::own_servers;
+use crate::blocking::run_blocking;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::check_workers_loaded;
 use crate::gateway::process::ProcessTree;
-use crate::packages::blocking;
 use crate::servers::{self, Clients, Server};
 
 impl Kong {
@@ -105,7 +105,7 @@ impl Kong {
 
     async fn remove_server(&self, home: PathBuf) -> Result<(), Failure> {
         self.server_groups.lock().forget(&home);
-        blocking(move || servers::remove(&home)).await
+        run_blocking(move || servers::remove(&home)).await
     }
 }
 

@@ -16,13 +16,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, Purpose};
 
 use super::own_servers;
+use crate::blocking::run_blocking;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::fast_prepare::PathReplacement;
 use crate::gateway::process::ProcessTree;
 use crate::guarded;
-use crate::packages::blocking;
 use crate::servers::{self, Clients, Server};
 
 /// How long a rollback waits for a new server.
@@ -52,7 +52,7 @@ impl Kong {
         let renewals = current.iter().cloned().map(|server| {
             let tree = tree.clone();
             let prefix = self.prefix().to_owned();
-            blocking(move || renew(server, &tree, &prefix, purpose))
+            run_blocking(move || renew(server, &tree, &prefix, purpose))
         });
         let next = join_all(renewals)
             .await

@@ -1,0 +1,55 @@
+//! The plugins that a node's Kong should load. The reconciler chooses them, `packages` links their
+//! files, and `gateway` makes Kong run them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::nginx::NginxSetting;
+use kctl_shared::spec::ReleaseRef;
+
+/// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct WantedPlugins {
+    /// Must be listed in `plugins` and proven loaded from `link_dir`.
+    pub listed: BTreeMap<PluginName, ReleaseRef>,
+    /// Must not be listed.
+    pub unlisted: BTreeSet<PluginName>,
+    /// Directory whose `?.lua` and `?/init.lua` stand before the user's own `lua_package_path`; `None`: no entry of
+    /// ours.
+    #[serde(rename = "generation")]
+    pub link_dir: Option<PathBuf>,
+}
+
+impl WantedPlugins {
+    /// Lists the release, or with `None` unlists the plugin.
+    pub fn change(&mut self, plugin: &PluginName, release: Option<&ReleaseRef>) {
+        self.unlisted.remove(plugin);
+        match release {
+            Some(release) => {
+                self.listed.insert(plugin.clone(), release.clone());
+            }
+            None => {
+                self.listed.remove(plugin);
+                self.unlisted.insert(plugin.clone());
+            }
+        }
+    }
+
+    /// The listed releases that a plugin server runs.
+    // RENAME: go_releases
+    pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
+        self.listed
+            .iter()
+            .filter(|(_, release)| !release.runtime.is_lua())
+    }
+
+    /// The nginx settings that the listed plugins need in kong.conf.
+    pub fn nginx(&self) -> BTreeSet<NginxSetting> {
+        self.listed
+            .values()
+            .flat_map(ReleaseRef::sets)
+            .cloned()
+            .collect()
+    }
+}

@@ -3,13 +3,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-pub mod bench;
 pub mod browser;
 pub mod clients;
 pub mod cluster;
 pub mod container;
 pub mod daemon;
 pub mod dice;
+pub mod fleet;
 pub mod go;
 pub mod history;
 pub mod hosts;
@@ -23,6 +23,7 @@ pub mod packaged;
 pub mod plugins;
 pub mod process;
 pub mod relay;
+pub mod resources;
 pub mod rocks;
 mod settle;
 pub mod shapes;

@@ -1,0 +1,48 @@
+//! Describes what a run measures, and on which hardware.
+
+use std::path::Path;
+use std::process::Command;
+
+use kctl_tests::cluster::kctl_binary;
+use procfs::{CpuInfo, Current as _, Meminfo};
+
+/// A few lines of Markdown. `kong`: the real Kong, if there is one.
+pub fn describe(kong: Option<&Path>) -> String {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    let cpu = CpuInfo::current().unwrap();
+    let model = cpu.model_name(0).unwrap_or("an unknown processor");
+    let gib = Meminfo::current().unwrap().mem_total as f64 / f64::from(1 << 30);
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let modes =
+        std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    let huge_pages = modes.split(['[', ']']).nth(1).unwrap_or("never");
+
+    let kctl = kctl_binary();
+    let mib = kctl.metadata().unwrap().len() as f64 / f64::from(1 << 20);
+    let version = first_line(&kctl, "--version").unwrap_or_default();
+    let kong = kong
+        .map_or(Some("the stand-in".into()), |kong| {
+            first_line(kong, "version")
+        })
+        .unwrap_or_default();
+    let etcd = first_line("etcd".as_ref(), "--version").unwrap_or_else(|| "no etcd".into());
+
+    format!(
+        "- Machine: {cores} cores of {model}, {gib:.0} GiB, Linux {}, transparent huge pages: {huge_pages}\n\
+         - Programs: {version} ({mib:.1} MiB); Kong: {kong}; {etcd}\n",
+        kernel.trim()
+    )
+}
+
+/// The first line that a program prints; `None` if it does not run or fails.
+pub fn first_line(program: &Path, argument: &str) -> Option<String> {
+    let output = Command::new(program)
+        .arg(argument)
+        .output()
+        .ok()
+        .filter(|output| output.status.success())?;
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .next()
+        .map(str::to_owned)
+}

@@ -1,0 +1,228 @@
+//! A Kong without a database, and the state of its workers.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kctl_tests::members::Members;
+use procfs::process::Process;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::commands::RecordingKong;
+use super::plugin;
+
+const WORKERS: usize = 2;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct Node {
+    pub temp: TempDir,
+    pub kong: RecordingKong,
+    admin: String,
+    status: String,
+    client: reqwest::Client,
+}
+
+/// The worker processes of a Kong master.
+#[derive(Debug, Default)]
+pub struct Workers {
+    pub serving: BTreeSet<i32>,
+    pub draining: usize,
+    starting: usize,
+}
+
+impl Workers {
+    pub fn of(prefix: &Path) -> Self {
+        let mut workers = Self::default();
+        let Some(master) = master_pid(prefix).and_then(|pid| Process::new(pid).ok()) else {
+            return workers;
+        };
+        for child in children(&master) {
+            let title = child.cmdline().unwrap_or_default().join(" ");
+            if title.starts_with("nginx: worker process is shutting down") {
+                workers.draining += 1;
+            } else if title.starts_with("nginx: worker process") {
+                workers.serving.insert(child.pid());
+            } else if title.starts_with("nginx: master") {
+                workers.starting += 1;
+            }
+        }
+        workers
+    }
+
+    /// Whether `count` workers serve, and none of them is `old`.
+    pub fn replace(&self, old: &BTreeSet<i32>, count: usize) -> bool {
+        self.serving.is_disjoint(old) && self.serving.len() == count && self.starting == 0
+    }
+}
+
+pub fn master_pid(prefix: &Path) -> Option<i32> {
+    fs::read_to_string(prefix.join("pids/nginx.pid"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
+impl Node {
+    /// Starts a node with the Kong at `bin`, and records its commands.
+    pub async fn start(bin: &Path) -> Self {
+        let temp = super::directory("kctl-bench-");
+        let kong = RecordingKong::new(bin, temp.path().join("bin"), temp.path().join("p"));
+        let ports = Members::free_addresses(3);
+        let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &ports[n]);
+        let text = format!(
+            "prefix = {}\ndatabase = off\nproxy_listen = {proxy}\nadmin_listen = {admin}\nstatus_listen = {status}\nadmin_gui_listen = off\n\
+             anonymous_reports = off\nnginx_worker_processes = {WORKERS}\nplugins = bundled\n",
+            temp.path().join("p").display()
+        );
+        fs::write(temp.path().join("kong.conf"), text).unwrap();
+        let client = kctl_net::http::direct()
+            .pool_max_idle_per_host(0)
+            .timeout(Duration::from_secs(5))
+            .build()
+            .unwrap();
+        let admin = format!("http://{admin}/");
+        let status = format!("http://{status}/status/ready");
+        let node = Self {
+            temp,
+            kong,
+            admin,
+            status,
+            client,
+        };
+        node.run(&["start", "-c", &node.conf().to_string_lossy()], &[]);
+        node.turnover(&BTreeSet::new(), None, node.ready().await)
+            .await;
+        node
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.temp.path().join(name)
+    }
+
+    pub fn conf(&self) -> PathBuf {
+        self.path("kong.conf")
+    }
+
+    pub fn prefix(&self) -> PathBuf {
+        self.path("p")
+    }
+
+    /// Runs one of Kong's commands, in the environment that the agent gives it.
+    pub fn run(&self, args: &[&str], environment: &[(&str, &str)]) {
+        let mut command = Command::new(self.kong.bin());
+        command
+            .args(args)
+            .current_dir("/")
+            .env_clear()
+            .envs(environment.iter().copied());
+        for key in ["PATH", "HOME"] {
+            command.env(key, std::env::var_os(key).unwrap_or_default());
+        }
+        let ended = command.output().unwrap();
+        assert!(ended.status.success(), "kong {args:?}: {ended:?}");
+    }
+
+    pub fn workers(&self) -> Workers {
+        Workers::of(&self.prefix())
+    }
+
+    /// Waits until all workers are new, the Admin API lists `version` of the plugin, and Kong's readiness is the same
+    /// as before.
+    pub async fn turnover(&self, old: &BTreeSet<i32>, version: Option<&str>, ready: Option<u16>) {
+        let start = Instant::now();
+        loop {
+            let workers = self.workers();
+            if workers.replace(old, WORKERS)
+                && self.version().await == Some(version.map(str::to_owned))
+                && (ready.is_none() || self.ready().await == ready)
+            {
+                return;
+            }
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "{workers:?}: workers were not replaced, see {}",
+                self.prefix().display()
+            );
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Waits until all workers of former configurations have ended.
+    pub async fn drained(&self) {
+        let start = Instant::now();
+        while self.workers().draining > 0 {
+            assert!(
+                start.elapsed() < TIMEOUT,
+                "old workers did not end, see {}",
+                self.prefix().display()
+            );
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// The plugin's version according to the Admin API. The outer `None` means that Kong did not answer.
+    async fn version(&self) -> Option<Option<String>> {
+        let root: Value = self
+            .client
+            .get(&self.admin)
+            .send()
+            .await
+            .ok()?
+            .json()
+            .await
+            .ok()?;
+        let plugin = root["plugins"]["available_on_server"].get(plugin::NAME);
+        Some(
+            plugin
+                .and_then(|p| p["version"].as_str())
+                .map(str::to_owned),
+        )
+    }
+
+    /// The HTTP status of Kong's readiness endpoint.
+    pub async fn ready(&self) -> Option<u16> {
+        Some(
+            self.client
+                .get(&self.status)
+                .send()
+                .await
+                .ok()?
+                .status()
+                .as_u16(),
+        )
+    }
+}
+
+fn children(master: &Process) -> Vec<Process> {
+    let listed = master.task_main_thread().and_then(|task| task.children());
+    if let Ok(pids) = listed {
+        return pids
+            .into_iter()
+            .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok())
+            .collect();
+    }
+    let all = procfs::process::all_processes()
+        .into_iter()
+        .flatten()
+        .flatten();
+    all.filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
+        .collect()
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let Some(pid) = master_pid(&self.prefix()) else {
+            return;
+        };
+        let _ended = Command::new("kill").arg(pid.to_string()).status();
+        let start = Instant::now();
+        while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < TIMEOUT {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}

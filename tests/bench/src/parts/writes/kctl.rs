@@ -1,0 +1,108 @@
+//! Three shipped members under load. A client's record is a node: it writes a hold with the value as its reason, and reads the
+//! node's view.
+
+use std::path::Path;
+
+use kctl_net::tls::Bearer;
+use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
+use kctl_shared::proto::v1::{CreateTokenRequest, GetNodeRequest, HoldNodesRequest};
+use kctl_tests::fleet::agents::{Agents, node_name};
+use kctl_tests::fleet::members::{Connection, Members};
+
+use super::load::{CONNECTIONS, Client, Store, value};
+
+#[derive(Debug)]
+pub struct Kctl {
+    members: Members,
+    /// One for each connection, because members limit the concurrent requests of a token.
+    tokens: Vec<Bearer>,
+}
+
+impl Kctl {
+    /// Starts the members and registers `nodes` nodes. Their agents leave again, because etcd has no watchers either.
+    pub async fn start(dir: &Path, nodes: usize) -> Self {
+        let members = Members::start(&dir.join("members"), true);
+        let leader = members.leader().await;
+        let agents = Agents::start(nodes, &members, &dir.join("lua"));
+        agents.are_connected().await;
+        agents.stop().await;
+
+        let mut auth = AuthServiceClient::new(members.connect(&leader).await.unwrap());
+        let mut tokens = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let request = CreateTokenRequest {
+                role: "operator".into(),
+                name: "bench".into(),
+                ..Default::default()
+            };
+            tokens.push(
+                Bearer::new(&auth.create_token(request).await.unwrap().into_inner().token).unwrap(),
+            );
+        }
+        Self { members, tokens }
+    }
+}
+
+impl Store for Kctl {
+    type Client = Operator;
+
+    async fn clients(&self, count: usize) -> Vec<Operator> {
+        let leader = self.members.leader().await;
+        let mut connections = Vec::new();
+        for token in self.tokens.iter().take(count) {
+            connections.push(
+                self.members
+                    .connect_as(&leader, token.clone())
+                    .await
+                    .unwrap(),
+            );
+        }
+
+        let client = |(number, connection): (usize, &Connection)| Operator {
+            api: NodeServiceClient::new(connection.clone()),
+            node: node_name(number),
+            reason: value(),
+            drains: false,
+        };
+        (0..count)
+            .zip(connections.iter().cycle())
+            .map(client)
+            .collect()
+    }
+}
+
+#[derive(Debug)]
+pub struct Operator {
+    api: NodeServiceClient<Connection>,
+    node: String,
+    reason: String,
+    /// Alternates, because a repeated hold would change nothing and add no audit record.
+    drains: bool,
+}
+
+impl Client for Operator {
+    async fn write(&mut self) {
+        self.drains = !self.drains;
+        let request = HoldNodesRequest {
+            nodes: vec![self.node.clone()],
+            what: if self.drains { "drain" } else { "hold" }.into(),
+            reason: self.reason.clone(),
+            dry_run: false,
+        };
+        self.api.hold(request).await.unwrap();
+    }
+
+    async fn read(&mut self) {
+        let node = self
+            .api
+            .get(GetNodeRequest {
+                id: self.node.clone(),
+                with_modules: false,
+            })
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!(node.hold.unwrap().reason, self.reason);
+    }
+}

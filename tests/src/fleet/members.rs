@@ -1,0 +1,218 @@
+//! Three members, each in a process of its own, as in production.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use kctl_net::network::{Io, Timeouts};
+use kctl_net::tls::Bearer;
+use kctl_sandbox::dev::access::{Access, administrator};
+use kctl_shared::proto::v1::ClusterRequest;
+use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
+use tokio::io::BufReader;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+
+use crate::cluster::kctl_binary;
+use crate::members::{self};
+use crate::resources::{ChildGuard, raise_open_files};
+use crate::wait::until_async;
+use crate::web;
+
+const MEMBERS: usize = 3;
+pub const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(5),
+    keepalive: Duration::from_secs(5),
+};
+
+pub type Connection = InterceptedService<Channel, Bearer>;
+
+fn free() -> Addresses {
+    members::Members::free_addresses(3).try_into().unwrap()
+}
+
+#[derive(Debug)]
+struct Member {
+    process: ChildGuard,
+    page: String,
+}
+
+/// Where a member listens: gRPC, HTTP, Raft.
+type Addresses = [String; 3];
+
+#[derive(Debug)]
+pub struct Members {
+    dir: PathBuf,
+    /// Absent in a cluster without encryption.
+    pub access: Option<Access>,
+    /// By gRPC URL.
+    running: BTreeMap<String, Member>,
+}
+
+impl Members {
+    pub fn start(dir: &Path, encrypted: bool) -> Self {
+        // The members inherit the limit.
+        raise_open_files();
+        fs::create_dir_all(dir).unwrap();
+        let access = encrypted.then(|| Access::new(dir).unwrap());
+        let mut members = Self {
+            dir: dir.to_owned(),
+            access,
+            running: BTreeMap::new(),
+        };
+        let addresses: Vec<Addresses> = (0..MEMBERS).map(|_| free()).collect();
+        let founders: String = (1..)
+            .zip(&addresses)
+            .map(|(id, a)| members.entry(id, a))
+            .collect();
+        for (id, a) in (1..).zip(&addresses) {
+            members.run(id, a, &founders, "");
+        }
+        members
+    }
+
+    fn url(&self, address: &str) -> String {
+        let scheme = if self.access.is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{address}")
+    }
+
+    fn entry(&self, id: usize, addresses: &Addresses) -> String {
+        let [grpc, http, raft] = addresses.each_ref().map(|address| self.url(address));
+        format!("{id} = {{ grpc = {grpc:?}, http = {http:?}, raft = {raft:?} }}\n")
+    }
+
+    /// A connection as the administrator, who needs no credentials without encryption.
+    pub async fn connect(&self, url: &str) -> Option<Connection> {
+        self.connect_as(url, administrator(&self.dir).unwrap().1)
+            .await
+    }
+
+    pub async fn connect_as(&self, url: &str, token: Bearer) -> Option<Connection> {
+        let (dialer, _) = administrator(&self.dir).unwrap();
+        Some(InterceptedService::new(
+            dialer.connect(url, TIMEOUTS).await.ok()?,
+            token,
+        ))
+    }
+
+    /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
+    pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
+        let (dialer, _) = administrator(&self.dir).unwrap();
+        let page = format!("{}{path}", self.running[url].page);
+        let (status, body) = web::open(&dialer, Some(&web::own_token(&self.dir)), "GET", &page)
+            .await
+            .unwrap();
+        assert_eq!(status, 200, "{page}");
+        body
+    }
+
+    /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
+    pub fn how_to_log_in(&self, url: &str) -> String {
+        let config = self.dir.join("kctl.toml");
+        let credentials = self.access.as_ref().unwrap().context_toml();
+        let context = format!(
+            "current = \"bench\"\n[contexts.bench]\nendpoints = {:?}\n{credentials}",
+            self.urls()
+        );
+        kctl_net::tls::write_private(&config, context.as_bytes()).unwrap();
+        format!(
+            "  KCTL_CONFIG={} {} dashboard\n  or open {} and log in with the token in {}",
+            config.display(),
+            kctl_binary().display(),
+            self.running[url].page,
+            self.dir.join("admin-token").display()
+        )
+    }
+
+    /// Starts another member, which joins the cluster, and waits until it votes.
+    pub async fn join(&mut self, id: usize) {
+        let addresses = free();
+        let join = format!("join = {:?}\n", self.urls());
+        let leader = self.leader().await;
+        let founder = self.entry(id, &addresses);
+        self.run(id, &addresses, &founder, &join);
+        until_async("the member to vote", || async {
+            let mut client = ClusterServiceClient::new(self.connect(&leader).await?);
+            let view = client.cluster(ClusterRequest {}).await.ok()?.into_inner();
+            view.members
+                .iter()
+                .any(|m| m.id == id as u64 && m.role == "voter")
+                .then_some(())
+        })
+        .await;
+    }
+
+    fn run(&mut self, id: usize, [grpc, http, raft]: &Addresses, founders: &str, join: &str) {
+        let config = self.dir.join(format!("{id}.toml"));
+        let data = self.dir.join(id.to_string());
+        let listen = format!("grpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
+        let tls = self
+            .access
+            .as_ref()
+            .map(Access::member_toml)
+            .unwrap_or_default();
+        let text = format!(
+            "id = {id}\ndata_dir = {data:?}\n{join}\n[listen]\n{listen}\n[members]\n{founders}{tls}"
+        );
+        fs::write(&config, text).unwrap();
+        let log = File::create(self.dir.join(format!("{id}.log"))).unwrap();
+        let mut command = Command::new(kctl_binary());
+        let process = ChildGuard::start(
+            command
+                .args(["control-plane", "--config"])
+                .arg(config)
+                .stderr(log),
+        );
+        let page = self.url(http);
+        let url = self.url(grpc);
+        self.running.insert(url, Member { process, page });
+    }
+
+    /// Each member's HTTP URL, where it shows the cluster.
+    pub fn pages(&self) -> Vec<String> {
+        self.running
+            .values()
+            .map(|member| member.page.clone())
+            .collect()
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.running.keys().cloned().collect()
+    }
+
+    pub fn get(&self, url: &str) -> &ChildGuard {
+        &self.running[url].process
+    }
+
+    pub fn get_mut(&mut self, url: &str) -> &mut ChildGuard {
+        &mut self.running.get_mut(url).unwrap().process
+    }
+
+    /// The gRPC URL of the leader.
+    pub async fn leader(&self) -> String {
+        until_async("a leader", || async {
+            for url in self.running.keys() {
+                let Some(connection) = self.connect(url).await else {
+                    continue;
+                };
+                let mut client = ClusterServiceClient::new(connection);
+                let Ok(view) = client.cluster(ClusterRequest {}).await else {
+                    continue;
+                };
+                let view = view.into_inner();
+                let leader = view.members.iter().find(|m| Some(m.id) == view.leader);
+                if let Some(leader) = leader {
+                    return Some(leader.address.clone());
+                }
+            }
+            None
+        })
+        .await
+    }
+}

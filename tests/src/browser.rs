@@ -16,6 +16,9 @@ use crate::{skip, until};
 
 /// The key under which WebDriver names an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+/// Values of Chrome's content settings.
+const SETTING_ALLOW: u8 = 1;
+const SETTING_BLOCK: u8 = 2;
 
 /// Whether pages may run scripts. The test's own scripts run in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +31,7 @@ pub enum Scripts {
 #[derive(Debug)]
 pub struct Browser {
     driver: Child,
-    session: String,
+    session_url: String,
     _profile: TempDir,
 }
 
@@ -53,20 +56,22 @@ impl Browser {
         };
         let mut browser = Self {
             driver,
-            session: String::new(),
+            session_url: String::new(),
             _profile: profile,
         };
 
         let port = until("chromedriver to listen", || {
-            let said = fs::read_to_string(&log).ok()?;
-            Some(
-                said.split_once("successfully on port ")?
-                    .1
-                    .split_once('.')?
-                    .0
-                    .to_owned(),
-            )
+            let output = fs::read_to_string(&log).ok()?;
+            let (_, rest) = output.split_once("successfully on port ")?;
+            let (port, _) = rest.split_once('.')?;
+            Some(port.to_owned())
         });
+        browser.create_session(&port, scripts);
+        Some(browser)
+    }
+
+    /// Makes chromedriver start Chromium.
+    fn create_session(&mut self, port: &str, scripts: Scripts) {
         // Without the sandbox, because tests run as root. No name resolves, so the browser reaches only loopback.
         let arguments = [
             "--headless",
@@ -77,37 +82,43 @@ impl Browser {
             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
             "--window-size=1280,900",
         ];
-        let javascript = if scripts == Scripts::On { 1 } else { 2 };
-        let options = json!({"args": arguments, "prefs": {"profile.managed_default_content_settings.javascript": javascript}});
-        let wanted = json!({"acceptInsecureCerts": true, "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "SEVERE"}});
-        browser.session = format!("http://127.0.0.1:{port}/session");
-        let created = browser
-            .post("", json!({"capabilities": {"alwaysMatch": wanted}}))
+        let javascript = match scripts {
+            Scripts::On => SETTING_ALLOW,
+            Scripts::Off => SETTING_BLOCK,
+        };
+        let capabilities = json!({
+            "acceptInsecureCerts": true,
+            "goog:chromeOptions": {
+                "args": arguments,
+                "prefs": {"profile.managed_default_content_settings.javascript": javascript},
+            },
+            "goog:loggingPrefs": {"browser": "SEVERE"},
+        });
+
+        self.session_url = format!("http://127.0.0.1:{port}/session");
+        let response = self
+            .post("", json!({"capabilities": {"alwaysMatch": capabilities}}))
             .unwrap();
-        browser.session = format!(
-            "{}/{}",
-            browser.session,
-            created["sessionId"].as_str().unwrap()
-        );
-        Some(browser)
+        let id = response["sessionId"].as_str().unwrap();
+        self.session_url = format!("{}/{id}", self.session_url);
     }
 
-    /// The value of a command, or WebDriver's error.
+    /// Sends a WebDriver command, and returns its value or its error.
     fn post(&self, path: &str, body: Value) -> Result<Value, Value> {
         block_on(async {
             let client = kctl_net::http::direct()
                 .timeout(deadline())
                 .build()
                 .unwrap();
-            let answer = client
-                .post(format!("{}{path}", self.session))
+            let response = client
+                .post(format!("{}{path}", self.session_url))
                 .json(&body)
                 .send()
                 .await
                 .unwrap();
-            let is_done = answer.status().is_success();
-            let value = answer.json::<Value>().await.unwrap()["value"].take();
-            saw(if is_done {
+            let is_success = response.status().is_success();
+            let value = response.json::<Value>().await.unwrap()["value"].take();
+            saw(if is_success {
                 Ok(value)
             } else {
                 Err(value["message"].clone())
@@ -120,6 +131,7 @@ impl Browser {
     }
 
     /// Opens another page of the same site.
+    // RENAME: open_path
     pub fn go(&self, path: &str) {
         self.open(&format!(
             "{}{path}",
@@ -128,6 +140,7 @@ impl Browser {
     }
 
     /// Runs a script in the page; `null` while the page is being replaced.
+    // RENAME: run_script
     pub fn run(&self, script: &str) -> Value {
         self.post("/execute/sync", json!({"script": script, "args": []}))
             .unwrap_or_default()
@@ -147,28 +160,31 @@ impl Browser {
     }
 
     /// Waits until the elements that the CSS selector matches contain `words`.
+    // RENAME: wait_for_text
     pub fn sees(&self, selector: &str, words: &str) {
         until(&format!("{words:?} in {selector}"), || {
             self.text(selector).contains(words).then_some(())
         });
     }
 
-    /// Does something to the first element that matches, as soon as there is one. A live page may replace it meanwhile.
-    fn act(&self, using: &str, value: &str, action: &str, body: &Value) {
-        until(&format!("{action} on {value}"), || {
-            let found = self
-                .post("/element", json!({"using": using, "value": value}))
+    /// Sends `action` to the first element that matches. It retries, because the element may not exist
+    /// yet, and a live page may replace it.
+    fn act_on_element(&self, strategy: &str, selector: &str, action: &str, body: &Value) {
+        until(&format!("{action} on {selector}"), || {
+            let element = self
+                .post("/element", json!({"using": strategy, "value": selector}))
                 .ok()?;
             self.post(
-                &format!("/element/{}/{action}", found[ELEMENT].as_str()?),
+                &format!("/element/{}/{action}", element[ELEMENT].as_str()?),
                 body.clone(),
             )
             .ok()
         });
     }
 
-    /// Returns when `leave` has led to another page. Otherwise a test could read the text of the page that it leaves.
-    fn turn_page(&self, leave: impl FnOnce()) {
+    /// Calls `leave` and waits for the next page. Otherwise a test could still read the old one.
+    fn navigate(&self, leave: impl FnOnce()) {
+        // The next page is the first document without this mark.
         until("the page", || {
             self.run("return document.isLeft = true").as_bool()
         });
@@ -177,9 +193,10 @@ impl Browser {
         until("the next page", || (self.run(is_new) == true).then_some(()));
     }
 
-    /// Clicks the first button with this text, which stays on the page.
+    /// Clicks the first link or button with this text, without waiting for another page.
+    // RENAME: click_in_page
     pub fn press(&self, text: &str) {
-        self.act(
+        self.act_on_element(
             "xpath",
             &format!("(//a|//button)[normalize-space()={text:?}]"),
             "click",
@@ -189,13 +206,13 @@ impl Browser {
 
     /// Clicks the first link or button with this text, and waits for the next page.
     pub fn click(&self, text: &str) {
-        self.turn_page(|| self.press(text));
+        self.navigate(|| self.press(text));
     }
 
     /// Types into the field that the CSS selector matches, presses Enter, and waits for the next page.
     pub fn submit(&self, selector: &str, text: &str) {
-        self.turn_page(|| {
-            self.act(
+        self.navigate(|| {
+            self.act_on_element(
                 "css selector",
                 selector,
                 "value",
@@ -214,6 +231,7 @@ impl Browser {
     }
 
     /// Errors of scripts and violations of the content security policy since the last call.
+    // RENAME: take_errors
     pub fn errors(&self) -> Vec<Value> {
         let log = self.post("/se/log", json!({"type": "browser"})).unwrap();
         log.as_array()
@@ -225,6 +243,7 @@ impl Browser {
     }
 
     /// Checks that the page fits a phone. With `KCTL_TEST_SCREENSHOTS=DIR`, also saves pictures of it there.
+    // RENAME: check_layout
     pub fn look(&self, name: &str) {
         for (device, width, scheme) in [("phone", 375, "dark"), ("desktop", 1280, "light")] {
             let screen =
@@ -250,12 +269,16 @@ impl Browser {
 
             if let Some(dir) = std::env::var_os("KCTL_TEST_SCREENSHOTS") {
                 let clip = json!({"x": 0, "y": 0, "width": width, "height": size[1], "scale": 1});
-                let shot = self.devtools(
+                let screenshot = self.devtools(
                     "Page.captureScreenshot",
                     json!({"captureBeyondViewport": true, "clip": clip}),
                 );
                 let file = std::path::Path::new(&dir).join(format!("{name}-{device}.png"));
-                fs::write(file, BASE64.decode(shot["data"].as_str().unwrap()).unwrap()).unwrap();
+                fs::write(
+                    file,
+                    BASE64.decode(screenshot["data"].as_str().unwrap()).unwrap(),
+                )
+                .unwrap();
             }
         }
     }
@@ -263,14 +286,14 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.session.contains("/session/") {
+        if std::thread::panicking() && self.session_url.contains("/session/") {
             eprintln!(
                 "--- the browser shows {}\n{}",
                 self.run("return location.href"),
                 self.text("body")
             );
         }
-        let _gone = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
-        let _gone = self.driver.wait();
+        let _ = kill_process_group(Pid::from_child(&self.driver), Signal::KILL);
+        let _ = self.driver.wait();
     }
 }

@@ -1,4 +1,4 @@
-//! Traffic for the proxies of a development cluster.
+//! Sends background traffic to the proxies of a development cluster, and records server errors.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,69 +10,77 @@ use serde_json::Value;
 use crate::cluster::get;
 use crate::shapes::text;
 
+const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
+
 /// Sends about thirty requests a second for `/r` to each node, until it is dropped.
 #[derive(Debug)]
 pub struct Clients {
-    over: Arc<AtomicBool>,
-    errors: Arc<Mutex<Vec<Instant>>>,
-    /// Of each node.
-    requests: Vec<Arc<AtomicU64>>,
+    should_stop: Arc<AtomicBool>,
+    error_times: Arc<Mutex<Vec<Instant>>>,
+    /// One counter for each node.
+    request_counts: Vec<Arc<AtomicU64>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
+    // RENAME: start
     pub fn of(nodes: &[Value]) -> Self {
         Self::sending(nodes, |url| get(url).ok().map(|(status, _)| status))
     }
 
     /// `send` makes one request for a URL with a query, and returns its status.
+    // RENAME: start_with
     pub fn sending(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
-        let requests: Vec<Arc<AtomicU64>> = nodes.iter().map(|_| Arc::default()).collect();
-        let ask = |(node, requests): (&Value, Arc<AtomicU64>)| {
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let error_times: Arc<Mutex<Vec<Instant>>> = Arc::default();
+        let mut request_counts = Vec::new();
+        let mut threads = Vec::new();
+
+        for node in nodes {
+            let count = Arc::new(AtomicU64::new(0));
+            request_counts.push(Arc::clone(&count));
             let url = format!("{}/r?key=opensesame", text(node, "proxy"));
-            let over = Arc::clone(&over);
-            let errors = Arc::clone(&errors);
-            thread::spawn(move || {
-                while !over.load(Ordering::Relaxed) {
+            let should_stop = Arc::clone(&should_stop);
+            let error_times = Arc::clone(&error_times);
+            threads.push(thread::spawn(move || {
+                while !should_stop.load(Ordering::Relaxed) {
                     if send(&url) == Some(500) {
-                        errors.lock().unwrap().push(Instant::now());
+                        error_times.lock().unwrap().push(Instant::now());
                     }
-                    requests.fetch_add(1, Ordering::Relaxed);
-                    thread::sleep(Duration::from_millis(30));
+                    count.fetch_add(1, Ordering::Relaxed);
+                    thread::sleep(REQUEST_INTERVAL);
                 }
-            })
-        };
-        let threads = nodes.iter().zip(requests.clone()).map(ask).collect();
+            }));
+        }
+
         Self {
-            over,
-            errors,
-            requests,
+            should_stop,
+            error_times,
+            request_counts,
             threads,
         }
     }
 
-    /// How many requests every node has had at least.
+    /// The smallest number of requests that any node has received.
     pub fn fewest_requests(&self) -> u64 {
-        self.requests
+        self.request_counts
             .iter()
-            .map(|requests| requests.load(Ordering::Relaxed))
+            .map(|count| count.load(Ordering::Relaxed))
             .min()
             .unwrap_or_default()
     }
 
     /// When answers with status 500 arrived since the last call, oldest first.
     pub fn take_errors(&self) -> Vec<Instant> {
-        std::mem::take(&mut self.errors.lock().unwrap())
+        std::mem::take(&mut self.error_times.lock().unwrap())
     }
 }
 
 impl Drop for Clients {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            let _ended = thread.join();
+            let _ = thread.join();
         }
     }
 }

@@ -1,5 +1,12 @@
 //! A development cluster of real processes. Tests change it through `kctl` and inspect it through Kong's own
 //! interfaces.
+//!
+//! `kctl dev` starts the processes and lists them in `dev.json`. Throughout the fixtures, a `node`
+//! or `member` of type [`Value`] is an entry of that file:
+//!
+//! - A node has `id`, the URLs `admin` and `proxy`, the paths `kong`, `conf`, `prefix` and
+//!   `lua_dir`, and the processes `agent_pid` and `kong_pid`.
+//! - A member has `id`, its URLs such as `http`, `data_dir` and `pid`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -12,17 +19,23 @@ use tempfile::TempDir;
 use crate::process::{State, state};
 use crate::wait::{saw, until};
 
+/// How many lines of each log a failed test prints.
+const LOG_TAIL_LINES: usize = 25;
+
+/// A running cluster in a temporary directory. Dropping it stops all its processes.
 #[derive(Debug)]
 pub struct Cluster {
     pub dir: PathBuf,
-    _temp: TempDir,
+    temp: TempDir,
 }
 
 /// The output and exit code of a `kctl` command.
 #[derive(Debug)]
 pub struct KctlOutput {
     pub code: i32,
+    // RENAME: stdout
     pub out: String,
+    // RENAME: stderr
     pub err: String,
 }
 
@@ -43,12 +56,12 @@ impl KctlOutput {
 }
 
 impl From<Output> for KctlOutput {
-    fn from(o: Output) -> Self {
+    fn from(output: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         saw(Self {
-            code: o.status.code().unwrap_or(-1),
-            out: text(o.stdout),
-            err: text(o.stderr),
+            code: output.status.code().unwrap_or(-1),
+            out: text(output.stdout),
+            err: text(output.stderr),
         })
     }
 }
@@ -67,13 +80,17 @@ pub fn kctl_binary() -> PathBuf {
     }
 
     // Test executables are in a directory below that of the other executables.
-    let me = std::env::current_exe().unwrap();
-    let places = me.ancestors().skip(1).take(2).map(|dir| dir.join("kctl"));
-    let path = places.into_iter().find(|path| path.exists());
+    let test_executable = std::env::current_exe().unwrap();
+    let path = test_executable
+        .ancestors()
+        .skip(1)
+        .take(2)
+        .map(|dir| dir.join("kctl"))
+        .find(|path| path.exists());
     path.unwrap_or_else(|| {
         panic!(
             "kctl is not built beside {}: cargo build --workspace --bins",
-            me.display()
+            test_executable.display()
         )
     })
 }
@@ -87,12 +104,13 @@ impl Cluster {
     }
 
     /// Like [`Self::start`], with more flags for `kctl dev`.
-    pub fn start_with(members: usize, nodes: usize, more: &[&str]) -> Self {
-        Self::start_of(&kctl_binary(), members, nodes, more)
+    pub fn start_with(members: usize, nodes: usize, extra_flags: &[&str]) -> Self {
+        Self::start_of(&kctl_binary(), members, nodes, extra_flags)
     }
 
     /// Like [`Self::start_with`], with the processes of another executable.
-    pub fn start_of(kctl: &Path, members: usize, nodes: usize, more: &[&str]) -> Self {
+    // RENAME: start_with_binary
+    pub fn start_of(kctl: &Path, members: usize, nodes: usize, extra_flags: &[&str]) -> Self {
         let temp = tempfile::Builder::new()
             .prefix("kctl-e2e-")
             .tempdir()
@@ -105,8 +123,9 @@ impl Cluster {
         .unwrap();
         let cluster = Self {
             dir: temp.path().join("dev"),
-            _temp: temp,
+            temp,
         };
+
         let dir = cluster.dir.to_str().unwrap().to_owned();
         let members = members.to_string();
         let nodes = nodes.to_string();
@@ -120,11 +139,11 @@ impl Cluster {
             "--nodes",
             &nodes,
         ];
-        args.extend(more);
-        let real = ["KCTL_TEST_KONG", "KCTL_TEST_PG"].map(|key| std::env::var(key).ok());
-        if let [Some(kong), Some(postgres)] = &real {
+        args.extend(extra_flags);
+        let real_kong = ["KCTL_TEST_KONG", "KCTL_TEST_PG"].map(|key| std::env::var(key).ok());
+        if let [Some(kong), Some(postgres)] = &real_kong {
             args.extend(["--kong", kong]);
-            if !more.contains(&"--pg") {
+            if !extra_flags.contains(&"--pg") {
                 args.extend(["--pg", postgres]);
             }
         }
@@ -138,6 +157,7 @@ impl Cluster {
     }
 
     /// How many SIGHUPs the node's Kong master has received.
+    // RENAME: sighup_count
     pub fn hups(&self, node: &Value) -> usize {
         let log = Path::new(node["prefix"].as_str().unwrap()).join("logs/error.log");
         std::fs::read_to_string(log)
@@ -146,15 +166,18 @@ impl Cluster {
             .count()
     }
 
+    /// A directory for the test's own files, which is deleted with the cluster.
     pub fn temp(&self) -> &Path {
-        self._temp.path()
+        self.temp.path()
     }
 
+    /// Builds a `kctl` command that talks to this cluster as its administrator.
     pub fn command(&self, args: &[&str]) -> Command {
         self.command_of(&kctl_binary(), args)
     }
 
     /// Like [`Self::command`], with another executable.
+    // RENAME: command_with_binary
     pub fn command_of(&self, kctl: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(kctl);
         command
@@ -171,12 +194,12 @@ impl Cluster {
 
     /// Runs `kctl … -o json` and parses its output.
     pub fn json(&self, args: &[&str]) -> Value {
-        let ran = self.kctl(&[args, &["-o", "json"]].concat());
-        assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
-        serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {ran:?}"))
+        let output = self.kctl(&[args, &["-o", "json"]].concat());
+        assert_eq!(output.code, 0, "{args:?}: {output:?}");
+        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {output:?}"))
     }
 
-    /// Like [`Self::json`], while the command may still fail.
+    /// Like [`Self::json`], but returns `None` if the command prints no JSON. Use it for polling.
     pub fn try_json(&self, args: &[&str]) -> Option<Value> {
         serde_json::from_str(&self.kctl(&[args, &["-o", "json"]].concat()).out).ok()
     }
@@ -186,6 +209,7 @@ impl Cluster {
     }
 
     /// Installs without the linter, to see how Kong itself reacts to the plugin.
+    // RENAME: install_without_lint
     pub fn install_unjudged(&self, path: &Path) -> KctlOutput {
         self.kctl(&[
             "plugin",
@@ -201,6 +225,7 @@ impl Cluster {
     }
 
     /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor has noticed.
+    // RENAME: dev_json
     pub fn dev(&self) -> Value {
         let text = std::fs::read_to_string(self.dir.join("dev.json")).unwrap();
         let mut dev: Value = serde_json::from_str(&text).unwrap();
@@ -209,13 +234,11 @@ impl Cluster {
             ("nodes", "agent_pid"),
             ("nodes", "kong_pid"),
         ] {
-            let pids = dev[list]
-                .as_array_mut()
-                .unwrap()
-                .iter_mut()
-                .map(|entry| &mut entry[key]);
-            pids.filter(|pid| state(pid) == State::Ended)
-                .for_each(|pid| *pid = 0.into());
+            for entry in dev[list].as_array_mut().unwrap() {
+                if state(&entry[key]) == State::Ended {
+                    entry[key] = 0.into();
+                }
+            }
         }
         dev
     }
@@ -229,10 +252,9 @@ impl Cluster {
     }
 
     /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not loaded.
+    // RENAME: loaded_version
     pub fn loaded(&self, node: &Value, plugin: &str) -> Option<String> {
-        let root = get(&format!("{}/", node["admin"].as_str().unwrap()))
-            .ok()?
-            .1;
+        let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).ok()?;
         let entry = &root["plugins"]["available_on_server"][plugin];
         if entry.is_null() || entry == &Value::Bool(false) {
             return None;
@@ -240,6 +262,8 @@ impl Cluster {
         Some(entry["version"].as_str().unwrap_or_default().to_owned())
     }
 
+    /// The loaded version of `plugin` on each node.
+    // RENAME: loaded_versions
     pub fn loaded_on(&self, plugin: &str) -> Vec<Option<String>> {
         self.nodes()
             .iter()
@@ -261,6 +285,7 @@ impl Cluster {
     }
 
     /// The value of `plugins` in the node's kong.conf.
+    // RENAME: plugins_directive
     pub fn directive(&self, node: &Value) -> String {
         let text = std::fs::read_to_string(node["conf"].as_str().unwrap()).unwrap();
         let line = text
@@ -272,21 +297,22 @@ impl Cluster {
     }
 
     /// Lua files of `plugin` below a node's directory.
+    // RENAME: plugin_files
     pub fn files(&self, node: &Value, plugin: &str) -> Vec<PathBuf> {
-        let mut found = Vec::new();
-        let mut todo = vec![PathBuf::from(node["lua_dir"].as_str().unwrap())];
-        while let Some(dir) = todo.pop() {
+        let mut files = Vec::new();
+        let mut pending_dirs = vec![PathBuf::from(node["lua_dir"].as_str().unwrap())];
+        while let Some(dir) = pending_dirs.pop() {
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
                 let path = entry.path();
                 let kind = entry.file_type().unwrap();
                 if kind.is_dir() {
-                    todo.push(path);
+                    pending_dirs.push(path);
                 } else if kind.is_file() && path.components().any(|c| c.as_os_str() == plugin) {
-                    found.push(path);
+                    files.push(path);
                 }
             }
         }
-        saw(found)
+        saw(files)
     }
 
     /// Everything on a node that a rejected plugin must not change.
@@ -296,9 +322,7 @@ impl Cluster {
         let env = read(prefix.join(".kong_env"));
         let mut env: Vec<_> = env.lines().collect();
         env.sort_unstable();
-        let root = get(&format!("{}/", node["admin"].as_str().unwrap()))
-            .unwrap()
-            .1;
+        let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).unwrap();
         format!(
             "{}\n{}\n{}",
             read(node["conf"].as_str().unwrap().into()),
@@ -324,18 +348,20 @@ impl Cluster {
 
     /// Waits until the operation reports that it waits for `reason`.
     #[track_caller]
+    // RENAME: wait_for_reason
     pub fn waits_for(&self, id: &str, reason: &str) -> Value {
         until(&format!("{reason} of {id}"), || {
-            waiting(self.try_json(&["operation", "status", id])?, reason)
+            view_if_waiting(self.try_json(&["operation", "status", id])?, reason)
         })
     }
 
-    /// Lets an operation go on that `--pause-after` or a long `--bake` holds.
+    /// Continues an operation that waits because of `--pause-after` or a long `--bake`.
     #[track_caller]
     pub fn promote(&self, id: &str) {
         self.kctl(&["operation", "promote", id, "--detach"]).ok();
     }
 
+    // RENAME: wait_until_ended
     pub fn wait_ended(&self, id: &str) -> Value {
         until(&format!("operation {id} to end"), || {
             let view = self.try_json(&["operation", "status", id])?;
@@ -372,11 +398,9 @@ impl Cluster {
             .find(|m| m["id"] == leader)
             .unwrap()
     }
-}
 
-impl Cluster {
     /// Stops each Kong that a test started in addition to those of `kctl dev`.
-    fn stop_newcomers(&self) {
+    fn stop_extra_kongs(&self) {
         let dev = std::fs::read_to_string(self.dir.join("dev.json")).unwrap_or_default();
         for home in std::fs::read_dir(self.dir.join("nodes"))
             .into_iter()
@@ -384,12 +408,11 @@ impl Cluster {
             .flatten()
         {
             let prefix = home.path().join("prefix");
-            let known = dev.contains(&format!("{:?}", prefix.display().to_string()));
-            if let (false, Ok(pid)) = (
-                known,
-                std::fs::read_to_string(prefix.join("pids/nginx.pid")),
-            ) {
-                let _gone = Command::new("kill").arg(pid.trim()).output();
+            let is_in_dev_json = dev.contains(&format!("{:?}", prefix.display().to_string()));
+            if !is_in_dev_json
+                && let Ok(pid) = std::fs::read_to_string(prefix.join("pids/nginx.pid"))
+            {
+                let _ = Command::new("kill").arg(pid.trim()).output();
             }
         }
     }
@@ -405,37 +428,40 @@ impl Drop for Cluster {
                 .flatten()
             {
                 let text = std::fs::read_to_string(entry.path()).unwrap_or_default();
-                let tail: Vec<_> = text.lines().rev().take(25).collect();
-                eprintln!(
-                    "--- {}\n{}",
-                    entry.path().display(),
-                    tail.into_iter().rev().collect::<Vec<_>>().join("\n")
-                );
+                print_log_tail(&entry.path(), &text, LOG_TAIL_LINES);
             }
         }
-        self.stop_newcomers();
-        let _down = self.command(&["dev", "down", "--dir", &dir]).output();
+        self.stop_extra_kongs();
+        let _ = self.command(&["dev", "down", "--dir", &dir]).output();
     }
 }
 
-/// The view of an operation, if it waits for `reason`.
-pub(crate) fn waiting(view: Value, reason: &str) -> Option<Value> {
-    let waits = view["waiting_on"]
+/// Prints the last `count` lines of the log at `path`, whose content is `text`.
+pub(crate) fn print_log_tail(path: &Path, text: &str, count: usize) {
+    let lines: Vec<_> = text.lines().collect();
+    let tail = &lines[lines.len().saturating_sub(count)..];
+    eprintln!("--- {}\n{}", path.display(), tail.join("\n"));
+}
+
+/// Returns the view of an operation if it waits for `reason`. Panics if it has ended instead.
+pub(crate) fn view_if_waiting(view: Value, reason: &str) -> Option<Value> {
+    let is_waiting = view["waiting_on"]
         .as_array()?
         .iter()
         .any(|wait| wait["reason"] == reason);
     assert!(
-        waits || view["finished_at"].is_null(),
+        is_waiting || view["finished_at"].is_null(),
         "it ended instead: {view:#}"
     );
-    waits.then_some(view)
+    is_waiting.then_some(view)
 }
 
 /// A header of the node's proxy response for `path`.
+// RENAME: proxy_header
 pub fn header(node: &Value, path: &str, name: &str) -> Option<String> {
     let url = format!("{}{path}", node["proxy"].as_str()?);
-    let (_, headers, _) = answer(reqwest::Method::GET, &url, None).ok()?;
-    Some(headers.get(name)?.to_str().ok()?.to_owned())
+    let response = send_request(reqwest::Method::GET, &url, None).ok()?;
+    Some(response.headers.get(name)?.to_str().ok()?.to_owned())
 }
 
 /// Sends a GET on a new connection.
@@ -443,28 +469,32 @@ pub fn get(url: &str) -> Result<(u16, Value), reqwest::Error> {
     request(reqwest::Method::GET, url, None)
 }
 
+/// Sends a request and returns its status and body. A body that is not JSON becomes a string.
 pub fn request(
     method: reqwest::Method,
     url: &str,
     body: Option<Value>,
 ) -> Result<(u16, Value), reqwest::Error> {
-    let (code, _, text) = answer(method, url, body)?;
+    let HttpResponse { code, text, .. } = send_request(method, url, body)?;
     Ok((
         code,
         serde_json::from_str(&text).unwrap_or(Value::String(text)),
     ))
 }
 
-fn answer(
+#[derive(Debug)]
+struct HttpResponse {
+    code: u16,
+    headers: HeaderMap,
+    text: String,
+}
+
+fn send_request(
     method: reqwest::Method,
     url: &str,
     body: Option<Value>,
-) -> Result<(u16, HeaderMap, String), reqwest::Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    saw(runtime.block_on(async {
+) -> Result<HttpResponse, reqwest::Error> {
+    saw(crate::web::block_on(async {
         let client = kctl_net::http::direct()
             .timeout(std::time::Duration::from_secs(10))
             .build()?;
@@ -475,6 +505,11 @@ fn answer(
         let response = request.send().await?;
         let code = response.status().as_u16();
         let headers = response.headers().clone();
-        Ok((code, headers, response.text().await?))
+        let text = response.text().await?;
+        Ok(HttpResponse {
+            code,
+            headers,
+            text,
+        })
     }))
 }

@@ -1,4 +1,7 @@
-//! Kongs under `kctl node-agent run`, set up like containers: by variables, and with their logs on standard error.
+//! Imitates containers in which Kong runs under `kctl node-agent run`, without a container runtime.
+//!
+//! As in a container, variables hold all settings and logs go to standard error. A [`Pod`] has the
+//! files and variables; a [`Container`] is one run of its processes.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,10 +11,13 @@ use kctl_sandbox::dev::ports;
 use procfs::process::Process;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, get, kctl_binary};
+use crate::cluster::{Cluster, get, kctl_binary, print_log_tail};
 use crate::process::signal;
 use crate::shapes::text;
 use crate::until;
+
+/// How many lines of the log a failed test prints.
+const LOG_TAIL_LINES: usize = 60;
 
 /// The files and variables of a container. They outlive its processes, like the volumes of a pod.
 #[derive(Debug)]
@@ -25,7 +31,7 @@ pub struct Pod {
 impl Pod {
     /// A pod of the default group, on the database of the cluster's first node.
     pub fn new(cluster: &Cluster, id: &str) -> Self {
-        let first = &cluster.nodes()[0];
+        let first_node = &cluster.nodes()[0];
         let home = cluster.temp().join(id);
         fs::create_dir_all(&home).unwrap();
         let addresses: Vec<_> = ports::reserve(3)
@@ -35,7 +41,7 @@ impl Pod {
             .collect();
         let [admin, proxy, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let node = json!({
-            "id": id, "kong": first["kong"], "prefix": home.join("prefix"),
+            "id": id, "kong": first_node["kong"], "prefix": home.join("prefix"),
             "admin": format!("http://{admin}"), "proxy": format!("http://{proxy}"),
         });
         let mut pod = Self {
@@ -44,15 +50,19 @@ impl Pod {
             variables: Vec::new(),
         };
 
-        let conf = fs::read_to_string(text(first, "conf")).unwrap();
+        let conf = fs::read_to_string(text(first_node, "conf")).unwrap();
         for (key, value) in conf.lines().filter_map(|line| line.split_once(" = ")) {
             if key == "database" || key.starts_with("pg_") {
                 pod.set(&format!("KONG_{}", key.to_uppercase()), value);
             }
         }
+
         let token = cluster.json(&["node", "token", "create"]);
         let [dir, prefix, etc] = ["kctl", "prefix/", "etc"].map(|name| pod.path(name));
-        let bin = Path::new(text(first, "kong")).parent().unwrap().display();
+        let bin = Path::new(text(first_node, "kong"))
+            .parent()
+            .unwrap()
+            .display();
         let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
         for (name, value) in [
             ("PATH", path.as_str()),
@@ -78,7 +88,8 @@ impl Pod {
         pod
     }
 
-    /// The path of Kong's executable. Without it, the stand-in would read the machine's kong.conf.
+    /// The path of Kong's executable. Tests call it by this path, because the stand-in would otherwise
+    /// read the machine's kong.conf.
     pub fn kong(&self) -> &str {
         text(&self.node, "kong")
     }
@@ -88,15 +99,17 @@ impl Pod {
         format!("{}/{name}", self.home.display())
     }
 
+    // RENAME: set_variable
     pub fn set(&mut self, name: &str, value: &str) {
         self.unset(name);
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Returns the former value.
+    /// Removes a variable and returns its value.
+    // RENAME: unset_variable
     pub fn unset(&mut self, name: &str) -> Option<String> {
-        let at = self.variables.iter().position(|(known, _)| known == name)?;
-        Some(self.variables.remove(at).1)
+        let index = self.variables.iter().position(|(key, _)| key == name)?;
+        Some(self.variables.remove(index).1)
     }
 
     /// A command with only the pod's variables, as `kubectl exec` runs it.
@@ -110,15 +123,13 @@ impl Pod {
         command
     }
 
-    /// `kctl node-agent run -- WORDS`.
+    /// Builds the command `kctl node-agent run -- WORDS`.
+    // RENAME: supervised_command
     pub fn under_run(&self, words: &[&str]) -> Command {
-        self.command(
-            &[
-                &[kctl_binary().to_str().unwrap(), "node-agent", "run", "--"],
-                words,
-            ]
-            .concat(),
-        )
+        let kctl = kctl_binary();
+        let mut command = self.command(&[kctl.to_str().unwrap(), "node-agent", "run", "--"]);
+        command.args(words);
+        command
     }
 
     pub fn spawn(&self, mut command: Command) -> Container {
@@ -139,6 +150,7 @@ impl Pod {
         container
     }
 
+    // RENAME: wait_until_ready
     pub fn until_up(&self, cluster: &Cluster) {
         until("the pod's Kong", || self.loaded());
         until("the pod's agent", || {
@@ -147,6 +159,7 @@ impl Pod {
     }
 
     /// The plugins that the pod's Kong has loaded, if it answers.
+    // RENAME: loaded_plugins
     pub fn loaded(&self) -> Option<Value> {
         let (_, root) = get(text(&self.node, "admin")).ok()?;
         Some(root["plugins"]["available_on_server"].clone()).filter(Value::is_object)
@@ -177,6 +190,7 @@ impl Container {
     }
 
     /// The pid of nginx's master.
+    // RENAME: master_pid
     pub fn master(&self) -> Value {
         fs::read_to_string(self.prefix.join("pids/nginx.pid"))
             .unwrap()
@@ -186,33 +200,27 @@ impl Container {
     }
 
     /// The pid of the agent, while one runs.
+    // RENAME: agent_pid
     pub fn agent(&self) -> Option<Value> {
-        let is_agent = |pid: &u32| {
-            let words = Process::new(pid.cast_signed()).and_then(|process| process.cmdline());
-            words.is_ok_and(|words| {
-                words
-                    .first()
-                    .is_some_and(|program| program == "kctl-node-agent")
-            })
-        };
         children(self.child.id())
             .into_iter()
-            .find(is_agent)
+            .find(|pid| is_agent(*pid))
             .map(Value::from)
     }
 
     /// The pids of all processes below the first one.
     pub fn descendants(&self) -> Vec<u32> {
-        let mut found = children(self.child.id());
-        let mut at = 0;
-        while let Some(pid) = found.get(at) {
-            found.extend(children(*pid));
-            at += 1;
+        let mut pids = children(self.child.id());
+        let mut index = 0;
+        while let Some(pid) = pids.get(index) {
+            pids.extend(children(*pid));
+            index += 1;
         }
-        found
+        pids
     }
 
-    /// Its standard error.
+    /// Everything that the container has written to standard error.
+    // RENAME: read_log
     pub fn said(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
@@ -221,7 +229,8 @@ impl Container {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Waits for its end.
+    /// Waits until the container ends. Returns its exit code, or `None` if a signal ended it.
+    // RENAME: wait_for_exit
     pub fn exit_code(&mut self) -> Option<i32> {
         until("the container to end", || self.child.try_wait().unwrap()).code()
     }
@@ -233,30 +242,33 @@ impl Container {
     }
 }
 
+fn is_agent(pid: u32) -> bool {
+    let words = Process::new(pid.cast_signed())
+        .and_then(|process| process.cmdline())
+        .unwrap_or_default();
+    words
+        .first()
+        .is_some_and(|program| program == "kctl-node-agent")
+}
+
 fn children(pid: u32) -> Vec<u32> {
-    let listed =
+    let pids =
         Process::new(pid.cast_signed()).and_then(|process| process.task_main_thread()?.children());
-    listed.unwrap_or_default()
+    pids.unwrap_or_default()
 }
 
 impl Drop for Container {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let said = self.said();
-            let tail: Vec<_> = said.lines().rev().take(60).collect();
-            eprintln!(
-                "--- {}\n{}",
-                self.log.display(),
-                tail.into_iter().rev().collect::<Vec<_>>().join("\n")
-            );
+            print_log_tail(&self.log, &self.said(), LOG_TAIL_LINES);
         }
         if self.is_running() {
             let pids = [self.child.id()]
                 .into_iter()
                 .chain(self.descendants())
                 .map(|pid| pid.to_string());
-            let _gone = Command::new("kill").arg("-KILL").args(pids).output();
-            let _gone = self.child.wait();
+            let _ = Command::new("kill").arg("-KILL").args(pids).output();
+            let _ = self.child.wait();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Members and agents that a test starts itself.
+//! Members and agents that a test starts itself, outside `kctl dev`, with their configuration files
+//! and a user's machine to reach them from.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -41,10 +42,13 @@ impl Daemon {
         }
     }
 
+    /// Everything that the process has logged so far.
+    // RENAME: read_log
     pub fn said(&self) -> String {
         saw(fs::read_to_string(&self.log).unwrap_or_default())
     }
 
+    // RENAME: wait_for_log
     pub fn until_said(&self, words: &str) {
         until(&format!("{words} in {}", self.log.display()), || {
             self.said().contains(words).then_some(())
@@ -55,13 +59,14 @@ impl Daemon {
         self.child.id().into()
     }
 
-    /// Ends it as its supervisor would.
+    /// Sends SIGTERM, as a supervisor would, and checks that the process exits with 0.
     pub fn stop(mut self) {
         signal(&self.pid(), "TERM");
         assert_eq!(until("the process to end", || self.ended()), Some(0));
     }
 
-    /// Its exit code, if it has ended.
+    /// `None` while the process runs. Then its exit code, which is `None` if a signal ended it.
+    // RENAME: try_exit_code
     pub fn ended(&mut self) -> Option<Option<i32>> {
         self.child.try_wait().unwrap().map(|status| status.code())
     }
@@ -78,12 +83,12 @@ impl Drop for Daemon {
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.log.display(), self.said());
         }
-        let _gone = self.child.kill();
-        let _gone = self.child.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
-/// The configuration of a member that is alone in its file.
+/// The configuration file of a member that lists no other members.
 #[derive(Debug)]
 pub struct MemberFile {
     pub path: PathBuf,
@@ -93,14 +98,14 @@ pub struct MemberFile {
 }
 
 impl MemberFile {
-    /// `more`: further keys, as TOML.
-    pub fn write(root: &Path, id: u64, scheme: &str, more: &str) -> Self {
+    /// Writes the file into `root`, with unused ports. `extra_toml` has further top-level keys.
+    pub fn write(root: &Path, id: u64, scheme: &str, extra_toml: &str) -> Self {
         let addresses = Members::free_addresses(3);
         let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let path = root.join(format!("member-{id}.toml"));
         let data_dir = root.join(format!("data-{id}"));
         let text = format!(
-            "{more}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
+            "{extra_toml}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
              [members.{id}]\ngrpc = \"{scheme}://{grpc}\"\nhttp = \"{scheme}://{http}\"\nraft = \"{scheme}://{raft}\"\n"
         );
         fs::write(&path, text).unwrap();
@@ -127,14 +132,16 @@ impl Cluster {
         self.dir.join(format!("members/{id}/member.toml"))
     }
 
-    /// A member that waits to join. `asks`: the quoted URLs of the members that it asks by itself.
-    pub fn waiting_member(&self, id: u64, asks: &str) -> MemberFile {
+    /// Configures a member that waits to join. `join_urls` has the quoted URLs of the members that it
+    /// contacts by itself.
+    // RENAME: configure_joining_member
+    pub fn waiting_member(&self, id: u64, join_urls: &str) -> MemberFile {
         let token = &self.json(&["cluster", "token", "create"])["token"];
         MemberFile::write(
             self.temp(),
             id,
             "https",
-            &format!("join = [{asks}]\njoin_token = {token}"),
+            &format!("join = [{join_urls}]\njoin_token = {token}"),
         )
     }
 }
@@ -169,11 +176,8 @@ impl Workstation {
     pub fn login(&self, member: &MemberFile) {
         until("the first login", || {
             let token = fs::read_to_string(member.data_dir.join("admin-token")).ok()?;
-            (self
-                .kctl(&["auth", "login", &member.grpc, "--token", token.trim()])
-                .code
-                == 0)
-                .then_some(())
+            let output = self.kctl(&["auth", "login", &member.grpc, "--token", token.trim()]);
+            (output.code == 0).then_some(())
         });
     }
 }

@@ -1,14 +1,16 @@
 //! Random choices from a seed, so that a run can be repeated.
 
-/// splitmix64.
+/// The SplitMix64 generator, which defines the constants below. The field is its state.
 #[derive(Debug)]
+// RENAME: SeededRng
 pub struct Dice(pub u64);
 
 impl Dice {
-    /// Takes the seed from `KCTL_TEST_SEED`, or from the time.
+    /// Takes the seed from `KCTL_TEST_SEED`, or from the time. Returns the generator and its seed.
+    // RENAME: from_env
     pub fn seeded() -> (Self, u64) {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let seed = number("KCTL_TEST_SEED", since.map_or(0, |t| t.as_secs()));
+        let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let seed = number("KCTL_TEST_SEED", since_epoch.map_or(0, |t| t.as_secs()));
         (Self(seed), seed)
     }
 
@@ -21,9 +23,9 @@ impl Dice {
         (z ^ (z >> 31)) % end
     }
 
-    /// A random element of `things`.
-    pub fn pick<'a, T>(&mut self, things: &'a [T]) -> &'a T {
-        &things[usize::try_from(self.below(things.len() as u64)).unwrap_or_default()]
+    /// A random element of `items`.
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[usize::try_from(self.below(items.len() as u64)).unwrap_or_default()]
     }
 }
 
@@ -31,6 +33,7 @@ impl Dice {
 ///
 /// # Panics
 /// If it is set to something else.
+// RENAME: env_number
 pub fn number(key: &str, default: u64) -> u64 {
     std::env::var(key)
         .ok()

@@ -9,7 +9,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use kctl_shared::word_enum;
@@ -21,7 +21,12 @@ use crate::{skip, until};
 
 pub const NAME: &str = "my-auth";
 /// The status codes of a request without the key and of one with it.
+// RENAME: EXPECTED_STATUSES
 pub const RIGHT: [u16; 2] = [401, 200];
+/// A client sends two requests after each pause.
+const CLIENT_PAUSE: Duration = Duration::from_millis(20);
+/// A request reaches only one worker, so a check of all workers repeats it so often.
+const PROBES_PER_NODE: usize = 40;
 
 word_enum! {
     pub enum Mode {
@@ -39,28 +44,27 @@ word_enum! {
 
 /// Whether there are executables for the Kong of the tests.
 pub fn can_build() -> bool {
-    let can = std::env::var_os("KCTL_TEST_KONG").is_none()
+    let has_executables = std::env::var_os("KCTL_TEST_KONG").is_none()
         || std::env::var_os("KCTL_TEST_GO_BUILD").is_some();
-    if !can {
+    if !has_executables {
         skip("a real Kong needs KCTL_TEST_GO_BUILD");
     }
-    can
+    has_executables
 }
 
-/// An executable in a directory of its own below `root`.
+/// Builds the plugin's executable in a directory of its own below `root`.
 pub fn build(root: &Path, version: &str, mode: Mode) -> PathBuf {
     let file = root.join(format!("go-{version}-{mode}")).join(NAME);
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     if let Some(command) = std::env::var_os("KCTL_TEST_GO_BUILD") {
-        assert!(
-            Command::new(command)
-                .args([version, mode.as_str()])
-                .arg(&file)
-                .status()
-                .unwrap()
-                .success()
-        );
+        let status = Command::new(command)
+            .args([version, mode.as_str()])
+            .arg(&file)
+            .status()
+            .unwrap();
+        assert!(status.success());
     } else {
+        // The copy reads its version and mode from its own last line.
         fs::copy(kctl_binary().with_file_name("plugin-server"), &file).unwrap();
         writeln!(
             File::options().append(true).open(&file).unwrap(),
@@ -72,7 +76,7 @@ pub fn build(root: &Path, version: &str, mode: Mode) -> PathBuf {
 }
 
 /// Makes the route `/r`, which answers 200 by itself, and guards it with `plugin`.
-pub fn guard_route(admin: &Value, plugin: &str) {
+pub fn guard_route(node: &Value, plugin: &str) {
     for (path, body) in [
         ("/routes", json!({"name": "r", "paths": ["/r"]})),
         (
@@ -84,78 +88,83 @@ pub fn guard_route(admin: &Value, plugin: &str) {
             json!({"name": "request-termination", "config": {"status_code": 200}}),
         ),
     ] {
-        let post = || {
-            request(
-                reqwest::Method::POST,
-                &format!("{}{path}", text(admin, "admin")),
-                Some(body.clone()),
-            )
-        };
-        let (status, said) = until("the Admin API", || post().ok());
-        assert_eq!(status, 201, "{said}");
+        let url = format!("{}{path}", text(node, "admin"));
+        let (status, response) = until("the Admin API", || {
+            request(reqwest::Method::POST, &url, Some(body.clone())).ok()
+        });
+        assert_eq!(status, 201, "{response}");
     }
 }
 
 /// Waits until every worker has learned of the route.
+// RENAME: wait_until_guarded
 pub fn until_guarded(nodes: &[Value]) {
     until("the guarded route", || {
         nodes
             .iter()
-            .all(|node| (0..40).all(|_| answers(node) == RIGHT))
+            .all(|node| (0..PROBES_PER_NODE).all(|_| answers(node) == RIGHT))
             .then_some(())
     });
 }
 
 /// The status codes of a request without the key and of one with it; 0 without an answer.
+// RENAME: probe_statuses
 pub fn answers(node: &Value) -> [u16; 2] {
-    ["wrong", "secret"].map(|key| {
-        let ask = || {
-            let mut stream = TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).ok()?;
-            let head = format!(
-                "GET /r HTTP/1.1\r\nHost: kong\r\nConnection: close\r\nX-Key: {key}\r\nApikey: {key}\r\n\r\n"
-            );
-            stream.write_all(head.as_bytes()).ok()?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).ok()?;
-            answer.split(' ').nth(1)?.parse().ok()
-        };
-        ask().unwrap_or_default()
-    })
+    ["wrong", "secret"].map(|key| request_with_key(node, key).unwrap_or_default())
+}
+
+fn request_with_key(node: &Value, key: &str) -> Option<u16> {
+    let mut stream = TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).ok()?;
+    let head = format!(
+        "GET /r HTTP/1.1\r\nHost: kong\r\nConnection: close\r\nX-Key: {key}\r\nApikey: {key}\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    response.split(' ').nth(1)?.parse().ok()
 }
 
 /// Runs `work` while each node gets up to 100 requests a second. Returns the wrong answers of the nodes that gave some.
+// RENAME: wrong_statuses_during
 pub fn wrong_answers(nodes: &[Value], work: impl FnOnce()) -> BTreeMap<String, Vec<[u16; 2]>> {
     std::thread::scope(|scope| {
-        let client = |node| {
-            let (working, over) = channel::<()>();
-            let asking = scope.spawn(move || {
-                let pauses =
-                    std::iter::repeat_with(|| over.recv_timeout(Duration::from_millis(20)));
-                let all = pauses
-                    .take_while(|pause| *pause == Err(RecvTimeoutError::Timeout))
-                    .map(|_| answers(node));
-                (
-                    text(node, "id").to_owned(),
-                    Vec::from_iter(all.filter(|answers| *answers != RIGHT)),
-                )
-            });
-            (working, asking)
-        };
-        let (working, clients): (Vec<_>, Vec<_>) = nodes.iter().map(client).unzip();
+        // Dropping a sender stops its client, so the clients also end if `work` panics.
+        let mut stop_senders = Vec::new();
+        let mut clients = Vec::new();
+        for node in nodes {
+            let (stop_sender, stop) = channel();
+            stop_senders.push(stop_sender);
+            clients.push(scope.spawn(move || collect_wrong_answers(node, &stop)));
+        }
 
         work();
-        drop(working);
-        clients
-            .into_iter()
-            .map(|client| client.join().unwrap())
-            .filter(|(_, wrong)| !wrong.is_empty())
-            .collect()
+        drop(stop_senders);
+
+        let mut by_node = BTreeMap::new();
+        for (node, client) in nodes.iter().zip(clients) {
+            let statuses = client.join().unwrap();
+            if !statuses.is_empty() {
+                by_node.insert(text(node, "id").to_owned(), statuses);
+            }
+        }
+        by_node
     })
+}
+
+fn collect_wrong_answers(node: &Value, stop: &Receiver<()>) -> Vec<[u16; 2]> {
+    let mut wrong_statuses = Vec::new();
+    while stop.recv_timeout(CLIENT_PAUSE) == Err(RecvTimeoutError::Timeout) {
+        let statuses = answers(node);
+        if statuses != RIGHT {
+            wrong_statuses.push(statuses);
+        }
+    }
+    wrong_statuses
 }
 
 /// The pids of the running programs of this name below `dir`.
 pub fn processes(dir: impl AsRef<Path>, name: &str) -> Vec<u32> {
-    let is_one = |pid: &u32| {
+    let runs_program = |pid: &u32| {
         let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let program = Path::new(line.split('\0').next().unwrap_or_default());
         program.starts_with(&dir) && program.ends_with(name)
@@ -164,5 +173,5 @@ pub fn processes(dir: impl AsRef<Path>, name: &str) -> Vec<u32> {
         .unwrap()
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(is_one).collect()
+    pids.filter(runs_program).collect()
 }

@@ -8,20 +8,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// A set of hosts. Dropping it deletes the namespaces and kills every process in them.
 #[derive(Debug)]
 pub struct Hosts {
-    tag: String,
+    namespace_prefix: String,
     count: u8,
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let done = command
+    let output = command
         .stdin(Stdio::null())
         .output()
         .map_err(|e| format!("{command:?}: {e}"))?;
-    let told = String::from_utf8_lossy(&done.stderr);
-    if done.status.success() {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() {
         Ok(())
     } else {
-        Err(format!("{command:?}: {}", told.trim()))
+        Err(format!("{command:?}: {}", stderr.trim()))
     }
 }
 
@@ -36,29 +36,35 @@ impl Hosts {
     /// If this machine does not allow it: no root, no iproute2, or no network namespaces. The text says why.
     pub fn new(count: u8) -> Result<Self, String> {
         // Tests of one executable can run in the same process.
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let tag = format!(
+        static NEXT_ID: AtomicU32 = AtomicU32::new(0);
+        let namespace_prefix = format!(
             "kctl{}-{}",
             std::process::id(),
-            MADE.fetch_add(1, Ordering::Relaxed)
+            NEXT_ID.fetch_add(1, Ordering::Relaxed)
         );
-        let hosts = Self { tag, count };
-        let switch = hosts.switch();
+        let hosts = Self {
+            namespace_prefix,
+            count,
+        };
+
+        let switch = hosts.switch_namespace();
         ip(&format!("netns add {switch}"))?;
         ip(&format!(
             "-n {switch} link add br0 type bridge forward_delay 0"
         ))?;
         ip(&format!("-n {switch} link set br0 up"))?;
-        for n in 1..=count {
-            let host = hosts.name(n);
+
+        // Each host gets a veth pair: `eth0` in its namespace, and a port on the bridge.
+        for number in 1..=count {
+            let host = hosts.namespace(number);
             ip(&format!("netns add {host}"))?;
             ip(&format!(
-                "link add p{n} netns {switch} type veth peer name eth0 netns {host}"
+                "link add p{number} netns {switch} type veth peer name eth0 netns {host}"
             ))?;
-            ip(&format!("-n {switch} link set p{n} master br0 up"))?;
+            ip(&format!("-n {switch} link set p{number} master br0 up"))?;
             ip(&format!(
                 "-n {host} addr add {}/24 dev eth0",
-                hosts.address(n)
+                hosts.address(number)
             ))?;
             ip(&format!("-n {host} link set eth0 up"))?;
             ip(&format!("-n {host} link set lo up"))?;
@@ -66,48 +72,64 @@ impl Hosts {
         Ok(hosts)
     }
 
-    fn switch(&self) -> String {
-        format!("{}-sw", self.tag)
+    fn switch_namespace(&self) -> String {
+        format!("{}-sw", self.namespace_prefix)
     }
 
-    fn name(&self, n: u8) -> String {
-        format!("{}-{n}", self.tag)
+    fn namespace(&self, number: u8) -> String {
+        format!("{}-{number}", self.namespace_prefix)
     }
 
-    pub fn address(&self, n: u8) -> String {
-        format!("10.99.0.{n}")
+    pub fn address(&self, number: u8) -> String {
+        format!("10.99.0.{number}")
     }
 
-    /// A command that runs on host `n`.
-    pub fn command(&self, n: u8, program: &Path) -> Command {
+    /// A command that runs on host `number`.
+    pub fn command(&self, number: u8, program: &Path) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.name(n)]).arg(program);
+        command
+            .args(["netns", "exec", &self.namespace(number)])
+            .arg(program);
         command
     }
 
-    /// Disconnects host `n`. Open connections are not closed.
-    pub fn cut(&self, n: u8) {
-        ip(&format!("-n {} link set p{n} down", self.switch())).unwrap();
+    /// Disconnects host `number`. Open connections are not closed.
+    // RENAME: disconnect
+    pub fn cut(&self, number: u8) {
+        ip(&format!(
+            "-n {} link set p{number} down",
+            self.switch_namespace()
+        ))
+        .unwrap();
     }
 
-    pub fn mend(&self, n: u8) {
-        ip(&format!("-n {} link set p{n} up", self.switch())).unwrap();
+    /// Connects host `number` again.
+    // RENAME: reconnect
+    pub fn mend(&self, number: u8) {
+        ip(&format!(
+            "-n {} link set p{number} up",
+            self.switch_namespace()
+        ))
+        .unwrap();
     }
 
     /// Drops everything that `from` sends to `to`; the other direction still works.
+    // RENAME: drop_packets
     pub fn deafen(&self, to: u8, from: u8) {
-        let host = self.name(from);
+        let host = self.namespace(from);
         let address = self.address(to);
+        // The sender gets a wrong MAC address for the receiver, so that no packet arrives.
         ip(&format!(
             "-n {host} neigh replace {address} lladdr 02:00:00:00:00:99 dev eth0 nud permanent"
         ))
         .unwrap();
     }
 
+    // RENAME: restore_packets
     pub fn undeafen(&self, to: u8, from: u8) {
         ip(&format!(
             "-n {} neigh del {} dev eth0",
-            self.name(from),
+            self.namespace(from),
             self.address(to)
         ))
         .unwrap();
@@ -117,28 +139,29 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         for name in (1..=self.count)
-            .map(|n| self.name(n))
-            .chain([self.switch()])
+            .map(|number| self.namespace(number))
+            .chain([self.switch_namespace()])
         {
             if let Ok(pids) = Command::new("ip").args(["netns", "pids", &name]).output() {
                 let pids = String::from_utf8_lossy(&pids.stdout);
-                let _gone = Command::new("kill")
+                let _ = Command::new("kill")
                     .arg("-9")
                     .args(pids.split_whitespace())
                     .output();
             }
-            let _gone = ip(&format!("netns del {name}"));
+            let _ = ip(&format!("netns del {name}"));
         }
     }
 }
 
 /// A process that is killed when this is dropped.
 #[derive(Debug)]
+// RENAME: HostProcess
 pub struct Daemon(pub Child);
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        let _gone = self.0.kill();
-        let _gone = self.0.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }

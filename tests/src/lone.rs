@@ -12,6 +12,7 @@ use crate::shapes::text;
 
 /// The node of a development cluster whose agent and member have ended.
 #[derive(Debug)]
+// RENAME: LocalKong
 pub struct LoneKong {
     pub cluster: Cluster,
     pub node: Value,
@@ -22,6 +23,8 @@ impl LoneKong {
         Self::of(Cluster::start_with(1, 1, &["--no-restart"]))
     }
 
+    /// Stops the agent and the member of a cluster that was started with `--no-restart`.
+    // RENAME: from_cluster
     pub fn of(cluster: Cluster) -> Self {
         let node = cluster.node("kong-1");
         stop(&node["agent_pid"]);
@@ -33,11 +36,12 @@ impl LoneKong {
         self.cluster.temp()
     }
 
+    /// The directory in which `--local` keeps its state.
     pub fn directory(&self) -> PathBuf {
         self.temp().join("local")
     }
 
-    /// `kctl ARGS --local --conf FILE`; other Kongs run on this machine too.
+    /// Builds `kctl ARGS --local --conf FILE`. It names the file because other Kongs run here too.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.cluster.command(args);
         command.args(["--local", "--conf", text(&self.node, "conf")]);
@@ -59,6 +63,7 @@ impl LoneKong {
         self.kctl(&["plugin", "install", source.to_str().unwrap()])
     }
 
+    // RENAME: loaded_version
     pub fn loaded(&self, plugin: &str) -> Option<String> {
         self.cluster.loaded(&self.node, plugin)
     }
@@ -73,23 +78,27 @@ pub fn path_with_kong(node: &Value) -> String {
 }
 
 /// The ports on which a process listens.
+// RENAME: listening_ports
 pub fn listeners(pid: u32) -> Vec<u16> {
     let Ok(process) = Process::new(pid.cast_signed()) else {
         return Vec::new();
     };
-    let sockets: Vec<_> = process
+    let open_files: Vec<_> = process
         .fd()
         .into_iter()
         .flatten()
         .flatten()
         .map(|fd| fd.target)
         .collect();
-    let tcp = [process.tcp(), process.tcp6()]
+
+    // These tables list the sockets of all processes in the network namespace.
+    let tcp_sockets = [process.tcp(), process.tcp6()]
         .into_iter()
         .flatten()
         .flatten();
-    let listening = tcp.filter(|socket| socket.state == procfs::net::TcpState::Listen);
-    let own = listening
-        .filter(|socket| sockets.contains(&procfs::process::FDTarget::Socket(socket.inode)));
-    own.map(|socket| socket.local_address.port()).collect()
+    tcp_sockets
+        .filter(|socket| socket.state == procfs::net::TcpState::Listen)
+        .filter(|socket| open_files.contains(&procfs::process::FDTarget::Socket(socket.inode)))
+        .map(|socket| socket.local_address.port())
+        .collect()
 }

@@ -13,9 +13,12 @@ use crate::cluster::{KctlOutput, kctl_binary};
 use crate::hosts::{Daemon, Hosts};
 use crate::skip;
 
-/// Process 1 of a machine; `$1` is kctl, `$2` the host name and `$3` the shared directory. It ends, with all other processes, when its
-/// input closes. Kongs with the same prefix need a /tmp each: an agent deletes the scratch directories of its prefix.
-const BOOT: &str = r#"
+/// The script of a machine's process 1. `$1` is kctl, `$2` the host name and `$3` the shared
+/// directory. It ends, with all other processes, when its input closes.
+///
+/// Each machine gets its own /tmp. Their Kongs have the same prefix, and an agent deletes all
+/// scratch directories of its prefix.
+const BOOT_SCRIPT: &str = r#"
 mount -t tmpfs -o mode=755 run /run
 touch /run/kctl && mount --bind "$1" /run/kctl
 mkdir /run/shared && mount --bind "$3" /run/shared
@@ -36,7 +39,7 @@ cat >/dev/null
 "#;
 
 /// What root's shell begins with. `HOME` is not exported, as under cloud-init.
-const LOGIN: &str = "umask 077; HOME=~root; PATH=$HOME/.cargo/bin:$PATH";
+const SHELL_PROFILE: &str = "umask 077; HOME=~root; PATH=$HOME/.cargo/bin:$PATH";
 
 const KONG_CONF: &str = "database = postgres
 pg_host = $SHARED/datastore
@@ -57,9 +60,10 @@ pub enum Source {
 
 #[derive(Debug)]
 pub struct Machines {
+    /// Process 1 of each machine.
     inits: Vec<Daemon>,
     pub hosts: Hosts,
-    /// All machines see it.
+    /// A directory that all machines see, as `$SHARED`.
     pub shared: TempDir,
 }
 
@@ -79,8 +83,8 @@ impl Machines {
             shared,
         };
 
-        for (n, source) in (1..).zip(sources) {
-            let mut init = machines.hosts.command(n, Path::new("unshare"));
+        for (number, source) in (1..).zip(sources) {
+            let mut init = machines.hosts.command(number, Path::new("unshare"));
             init.args([
                 "--mount",
                 "--uts",
@@ -89,17 +93,18 @@ impl Machines {
                 "--mount-proc",
                 "sh",
                 "-ec",
-                BOOT,
+                BOOT_SCRIPT,
                 "boot",
             ]);
             init.arg(kctl_binary())
-                .arg(format!("m{n}"))
+                .arg(format!("m{number}"))
                 .arg(machines.shared.path());
             init.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut init = Daemon(init.spawn().unwrap());
 
-            let said = BufReader::new(init.0.stdout.take().unwrap()).lines().next();
-            if said.is_none() {
+            // The script prints a line once the machine is up.
+            let first_line = BufReader::new(init.0.stdout.take().unwrap()).lines().next();
+            if first_line.is_none() {
                 skip("cannot create mount and process namespaces");
                 return None;
             }
@@ -111,7 +116,7 @@ impl Machines {
             };
             machines
                 .sh(
-                    n,
+                    number,
                     &format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl"),
                 )
                 .ok();
@@ -122,14 +127,14 @@ impl Machines {
         Some(machines)
     }
 
-    /// Runs a command line as root on machine `n`, with a strict umask.
-    pub fn sh(&self, n: u8, line: &str) -> KctlOutput {
-        let init = self.inits[usize::from(n) - 1].0.id();
+    /// Runs a command line as root on machine `number`, with a strict umask.
+    pub fn sh(&self, number: u8, line: &str) -> KctlOutput {
+        let init = self.inits[usize::from(number) - 1].0.id();
         let mut command = Command::new("nsenter");
         command.args(["--mount", "--uts", "--net", &format!("--target={init}")]);
         command.arg(format!("--pid=/proc/{init}/ns/pid_for_children"));
         command
-            .args(["sh", "-ec", &format!("{LOGIN}; {line}")])
+            .args(["sh", "-ec", &format!("{SHELL_PROFILE}; {line}")])
             .env_clear()
             .stdin(Stdio::null());
         command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
@@ -141,45 +146,48 @@ impl Machines {
     }
 
     /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs share one database.
-    pub fn install_kong(&self, n: u8, conf: &str) {
+    pub fn install_kong(&self, number: u8, conf: &str) {
         self.sh(
-            n,
+            number,
             "umask 022; ln -s /run/kctl /usr/local/bin/kong; mkdir /etc/kong /usr/local/kong",
         )
         .ok();
-        self.sh(n, &format!("umask 022; echo \"{KONG_CONF}\" >{conf}"))
+        self.sh(number, &format!("umask 022; echo \"{KONG_CONF}\" >{conf}"))
             .ok();
     }
 
     /// Installs Kong and starts it from a shell.
-    pub fn start_kong(&self, n: u8, conf: &str) {
-        self.install_kong(n, conf);
+    pub fn start_kong(&self, number: u8, conf: &str) {
+        self.install_kong(number, conf);
         let start = format!("umask 022; kong start -c {conf} >/var/log/kong 2>&1");
-        self.sh(n, &format!("{start} || {{ cat /var/log/kong; exit 1; }}"))
-            .ok();
+        self.sh(
+            number,
+            &format!("{start} || {{ cat /var/log/kong; exit 1; }}"),
+        )
+        .ok();
     }
 
-    /// Names, owners and modes of all that `init` could create, and the content of its configuration.
-    pub fn footprint(&self, n: u8) -> String {
+    /// Names, owners and modes of all files that kctl's `init` could create, and its configuration.
+    pub fn footprint(&self, number: u8) -> String {
         // A member deletes the used token of the first login in its own time.
         let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 ! -name admin-token \
                      -printf '%p %u %m\\n' | sort";
         self.sh(
-            n,
+            number,
             &format!("{names}; cat /etc/passwd; cat /etc/kctl/*.toml 2>/dev/null || true"),
         )
         .ok()
     }
 
-    /// The ids of the processes on machine `n` that run `program`.
-    pub fn processes(&self, n: u8, program: &str) -> Vec<String> {
-        let found = self
+    /// The ids of the processes on machine `number` that run `program`.
+    pub fn processes(&self, number: u8, program: &str) -> Vec<String> {
+        let paths = self
             .sh(
-                n,
+                number,
                 &format!("grep -las '^/usr/local/bin/{program}' /proc/[0-9]*/cmdline || true"),
             )
             .ok();
-        found
+        paths
             .lines()
             .map(|path| path.split('/').nth(2).unwrap().to_owned())
             .collect()

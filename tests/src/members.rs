@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::wait::until_async;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_net::network::{Tcp, dialer};
 use kctl_sandbox::dev::ports;
@@ -14,6 +13,10 @@ use kctl_shared::fault::Fault;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
+
+use crate::wait::until_async;
+
+const STORE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 struct Member {
@@ -32,6 +35,7 @@ pub struct Members {
 
 impl Members {
     /// Prepares members 1 to `addresses.len()`, with their stores below `dir`, without starting them.
+    // RENAME: new
     pub fn at(dir: &Path, addresses: &[String], snapshot_every: u64) -> Self {
         let address = |url: &String| MemberAddress {
             raft: format!("http://{url}"),
@@ -64,6 +68,8 @@ impl Members {
         Ok(())
     }
 
+    /// Opens a member's store and serves Raft on its address.
+    ///
     /// # Errors
     /// The store's error.
     pub async fn start(&mut self, id: u64) -> Result<(), Fault> {
@@ -74,11 +80,12 @@ impl Members {
         let (consensus, service) = loop {
             match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await {
                 Err(fault) if fault.code == Code::STORE_IN_USE => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    tokio::time::sleep(STORE_RETRY_INTERVAL).await;
                 }
-                opened => break opened?,
+                result => break result?,
             }
         };
+
         let address = self.addresses[&id]
             .raft
             .trim_start_matches("http://")
@@ -87,16 +94,17 @@ impl Members {
             TcpListener::bind(&address).await.ok()
         })
         .await;
+
         let stop = CancellationToken::new();
         let token = stop.clone();
         tokio::spawn(async move {
             let server = tonic::transport::Server::builder().add_service(service);
             let incoming = TcpListenerStream::new(listener);
-            let ended = token.cancelled_owned();
+            let stop_signal = token.cancelled_owned();
             // When a member stops, its connections end at once, as if its process had died.
             tokio::select! {
-                () = ended => {}
-                served = server.serve_with_incoming(incoming) => served.unwrap(),
+                () = stop_signal => {}
+                result = server.serve_with_incoming(incoming) => result.unwrap(),
             }
         });
         self.running.insert(id, Member { consensus, stop });
@@ -117,20 +125,22 @@ impl Members {
     }
 
     pub fn get(&self, id: u64) -> Option<&Consensus> {
-        self.running.get(&id).map(|m| &m.consensus)
+        self.running.get(&id).map(|member| &member.consensus)
     }
 
     /// The current leader, if there is one.
+    // RENAME: current_leader
     pub fn leading(&self) -> Option<(u64, Consensus)> {
-        let leads = |m: &Member| m.consensus.watch_leadership().borrow().is_leader;
         self.running
             .iter()
-            .find(|(_, m)| leads(m))
-            .map(|(id, m)| (*id, m.consensus.clone()))
+            .find(|(_, member)| member.consensus.watch_leadership().borrow().is_leader)
+            .map(|(id, member)| (*id, member.consensus.clone()))
     }
 
+    /// Waits until a member leads.
     pub async fn leader(&self) -> Consensus {
-        until_async("a leader", || async { self.leading() }).await.1
+        let (_, leader) = until_async("a leader", || async { self.leading() }).await;
+        leader
     }
 
     /// A leader whose state has every acknowledged write. It looks for the leader again on each try, because the first

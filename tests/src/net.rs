@@ -1,4 +1,5 @@
-//! Members, nodes and a user's desk on simulated hosts.
+//! A cluster on seven simulated hosts, for tests of network partitions: three members, three nodes,
+//! and a user's workstation. Members and nodes are identified by the numbers of their hosts.
 //!
 //! If this machine does not allow network namespaces, the tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
 
@@ -9,18 +10,24 @@ use std::process::Stdio;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{KctlOutput, kctl_binary, waiting};
+use crate::cluster::{KctlOutput, kctl_binary, view_if_waiting};
 use crate::hosts::{Daemon, Hosts};
 use crate::{skip, until};
 
 pub const MEMBERS: [u8; 3] = [1, 2, 3];
 pub const NODES: [u8; 3] = [4, 5, 6];
 /// The host on which users run kctl.
+// RENAME: WORKSTATION
 pub const DESK: u8 = 7;
 
+const GRPC_PORT: u16 = 7101;
+const HTTP_PORT: u16 = 7102;
+const RAFT_PORT: u16 = 7103;
+
 #[derive(Debug)]
+// RENAME: NetworkCluster
 pub struct Net {
-    _daemons: Vec<Daemon>,
+    daemons: Vec<Daemon>,
     pub hosts: Hosts,
     pub dir: TempDir,
     encrypted: bool,
@@ -47,31 +54,34 @@ impl Net {
         )
         .unwrap();
         let mut net = Self {
-            _daemons: Vec::new(),
+            daemons: Vec::new(),
             hosts,
             dir,
             encrypted,
         };
+        // Under this name, kctl is the stand-in.
         std::os::unix::fs::symlink(kctl_binary(), net.path("kong")).unwrap();
         fs::create_dir(net.path("datastore")).unwrap();
+
         for member in MEMBERS {
-            net.member(member);
+            net.start_member(member);
             if encrypted && member == MEMBERS[0] {
                 net.log_in();
             }
         }
         for node in NODES {
-            net.node(node);
+            net.start_node(node);
         }
+
         until("all nodes to be ready", || {
             let view: Value =
                 serde_json::from_str(&net.kctl(&["status", "-o", "json"]).out).ok()?;
             let nodes = view["nodes"].as_array()?;
-            let ready = nodes
+            let ready_count = nodes
                 .iter()
                 .filter(|n| n["state"] == "Live" && n["ready"] == true)
                 .count();
-            (ready == NODES.len()).then_some(())
+            (ready_count == NODES.len()).then_some(())
         });
         Some(net)
     }
@@ -84,27 +94,27 @@ impl Net {
                 .filter(|token| !token.is_empty())
         });
         until("the first login", || {
-            let ran = self.kctl(&[
+            let output = self.kctl(&[
                 "auth",
                 "login",
-                &self.url(MEMBERS[0], 7101),
+                &self.url(MEMBERS[0], GRPC_PORT),
                 "--token",
                 token.trim(),
             ]);
-            (ran.code == 0).then_some(())
+            (output.code == 0).then_some(())
         });
     }
 
-    /// The arguments with which a machine joins.
-    fn joins(&self, who: &str) -> Vec<String> {
+    /// Creates a join token and returns the arguments that pass it. `subcommand` is `cluster` or `start_node`.
+    fn create_join_args(&self, subcommand: &str) -> Vec<String> {
         if !self.encrypted {
             return Vec::new();
         }
-        let ran = self.kctl(&[who, "token", "create"]);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let output = self.kctl(&[subcommand, "token", "create"]);
+        assert_eq!(output.code, 0, "{output:?}");
         vec![
             "--join-token".into(),
-            ran.out.split_whitespace().last().unwrap().to_owned(),
+            output.out.split_whitespace().last().unwrap().to_owned(),
         ]
     }
 
@@ -117,7 +127,7 @@ impl Net {
         format!("{scheme}://{}:{port}", self.hosts.address(host))
     }
 
-    fn daemon(&mut self, host: u8, verb: &str, config: &str, more: &[String]) {
+    fn start_daemon(&mut self, host: u8, verb: &str, config: &str, extra_args: &[String]) {
         let path = self.path(&format!("{verb}-{host}.toml"));
         fs::write(&path, config).unwrap();
         let log = fs::File::create(path.with_extension("log")).unwrap();
@@ -126,19 +136,19 @@ impl Net {
             .arg(verb)
             .arg("--config")
             .arg(path)
-            .args(more)
+            .args(extra_args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        self._daemons.push(Daemon(command.spawn().unwrap()));
+        self.daemons.push(Daemon(command.spawn().unwrap()));
     }
 
-    fn member(&mut self, id: u8) {
-        let at = self.hosts.address(id);
-        let joins = if id == MEMBERS[0] {
+    fn start_member(&mut self, id: u8) {
+        let address = self.hosts.address(id);
+        let join_args = if id == MEMBERS[0] {
             Vec::new()
         } else {
-            self.joins("cluster")
+            self.create_join_args("cluster")
         };
         let insecure = if self.encrypted {
             ""
@@ -146,20 +156,25 @@ impl Net {
             "insecure = true\n"
         };
         let mut config = format!(
-            "id = {id}\ndata_dir = {:?}\n{insecure}[listen]\ngrpc = \"{at}:7101\"\nhttp = \"{at}:7102\"\nraft = \"{at}:7103\"\n",
+            "id = {id}\ndata_dir = {:?}\n{insecure}[listen]\ngrpc = \"{address}:{GRPC_PORT}\"\n\
+             http = \"{address}:{HTTP_PORT}\"\nraft = \"{address}:{RAFT_PORT}\"\n",
             self.path(&format!("data-{id}"))
         );
-        for m in MEMBERS.into_iter().filter(|m| !self.encrypted || *m == id) {
-            let [grpc, http, raft] = [7101, 7102, 7103].map(|port| self.url(m, port));
+        // A member with encryption lists only itself; the join token names the others.
+        let listed_members: &[u8] = if self.encrypted { &[id] } else { &MEMBERS };
+        for &member in listed_members {
+            let [grpc, http, raft] =
+                [GRPC_PORT, HTTP_PORT, RAFT_PORT].map(|port| self.url(member, port));
             config +=
-                &format!("[members.{m}]\ngrpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
+                &format!("[members.{member}]\ngrpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
         }
-        self.daemon(id, "control-plane", &config, &joins);
+        self.start_daemon(id, "control-plane", &config, &join_args);
     }
 
-    fn node(&mut self, n: u8) {
+    /// Starts a stand-in and its agent.
+    fn start_node(&mut self, host: u8) {
         let [conf, prefix, state, lua] =
-            ["conf", "prefix", "state", "lua"].map(|part| self.path(&format!("{part}-{n}")));
+            ["conf", "prefix", "state", "lua"].map(|part| self.path(&format!("{part}-{host}")));
         for dir in [&prefix, &lua] {
             fs::create_dir(dir).unwrap();
         }
@@ -171,9 +186,10 @@ impl Net {
             self.path("datastore").display()
         );
         fs::write(&conf, text).unwrap();
+
         let kong = self.path("kong");
-        let mut start = self.hosts.command(n, &kong);
-        let started = start
+        let mut start = self.hosts.command(host, &kong);
+        let status = start
             .arg("start")
             .arg("-c")
             .arg(&conf)
@@ -181,8 +197,9 @@ impl Net {
             .arg(&prefix)
             .status()
             .unwrap();
-        assert!(started.success());
-        let endpoints = MEMBERS.map(|m| self.url(m, 7101));
+        assert!(status.success());
+
+        let endpoints = MEMBERS.map(|member| self.url(member, GRPC_PORT));
         // A join token names the members.
         let members = if self.encrypted {
             String::new()
@@ -190,11 +207,11 @@ impl Net {
             format!("control_plane = {endpoints:?}\ninsecure = true\n")
         };
         let config = format!(
-            "node = \"n{n}\"\n{members}state_dir = {state:?}\nlua_dir = {lua:?}\n\
+            "node = \"n{host}\"\n{members}state_dir = {state:?}\nlua_dir = {lua:?}\n\
              [kong]\nbin = {kong:?}\nconf = {conf:?}\nprefix = {prefix:?}\n"
         );
-        let joins = self.joins("node");
-        self.daemon(n, "node-agent", &config, &joins);
+        let join_args = self.create_join_args("node");
+        self.start_daemon(host, "node-agent", &config, &join_args);
     }
 
     /// Runs `kctl` on host `host`.
@@ -207,9 +224,9 @@ impl Net {
         // Once there is a context with credentials, it names the members.
         if !self.encrypted && !self.path(".config/kctl/config.toml").exists() {
             command.arg("--insecure");
-            members.iter().for_each(|m| {
-                command.args(["--server", &self.url(*m, 7101)]);
-            });
+            for member in members {
+                command.args(["--server", &self.url(*member, GRPC_PORT)]);
+            }
         }
         command.args(args).output().unwrap().into()
     }
@@ -222,31 +239,35 @@ impl Net {
         serde_json::from_str(&self.kctl(&["operation", "status", id, "-o", "json"]).out).ok()
     }
 
-    /// The leader according to the reachable members, but not `not`.
-    pub fn leader(&self, not: Option<u8>) -> u8 {
+    /// Waits until the reachable members name a leader other than `former_leader`.
+    pub fn leader(&self, former_leader: Option<u8>) -> u8 {
         until("a leader", || {
             let view: Value =
                 serde_json::from_str(&self.kctl(&["cluster", "status", "-o", "json"]).out).ok()?;
             let leader = u8::try_from(view["leader"].as_u64()?).ok()?;
-            (Some(leader) != not).then_some(leader)
+            (Some(leader) != former_leader).then_some(leader)
         })
     }
 
+    /// Starts an operation on all nodes and returns its id.
+    // RENAME: start_operation
     pub fn begin(&self, args: &[&str]) -> String {
-        let ran = self.kctl(&[args, &["--all-nodes", "--detach"]].concat());
-        assert_eq!(ran.code, 0, "{ran:?}");
-        ran.out.trim().to_owned()
+        let output = self.kctl(&[args, &["--all-nodes", "--detach"]].concat());
+        assert_eq!(output.code, 0, "{output:?}");
+        output.out.trim().to_owned()
     }
 
     /// Begins an operation, and returns when it has paused after its first node.
+    // RENAME: start_paused_operation
     pub fn begin_paused(&self, args: &[&str]) -> String {
         let id = self.begin(&[args, &["--canary", "1", "--pause-after", "canary"]].concat());
         until("the pause after the canary", || {
-            waiting(self.operation(&id)?, "CANARY_PAUSED")
+            view_if_waiting(self.operation(&id)?, "CANARY_PAUSED")
         });
         id
     }
 
+    // RENAME: wait_for_success
     pub fn succeeds(&self, id: &str) -> Value {
         until(&format!("operation {id} to succeed"), || {
             let view = self.operation(id)?;
@@ -258,18 +279,23 @@ impl Net {
         })
     }
 
-    pub fn hups(&self, n: u8) -> usize {
-        let log = self.path(&format!("prefix-{n}")).join("logs/error.log");
+    /// How many SIGHUPs the node's Kong master has received.
+    // RENAME: sighup_count
+    pub fn hups(&self, host: u8) -> usize {
+        let log = self.path(&format!("prefix-{host}")).join("logs/error.log");
         fs::read_to_string(log)
             .unwrap()
             .matches("signal 1 (SIGHUP) received")
             .count()
     }
 
+    /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of `start_node`.
+    // RENAME: probe_unreachable_agent
     pub fn waits_for(&self, id: &str, node: &str) -> Option<()> {
         let view = self.operation(id)?;
-        let mut waiting = view["waiting_on"].as_array()?.iter();
-        waiting
+        view["waiting_on"]
+            .as_array()?
+            .iter()
             .any(|w| w["node"] == node && w["reason"] == "AGENT_UNREACHABLE")
             .then_some(())
     }

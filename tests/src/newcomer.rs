@@ -1,4 +1,4 @@
-//! New nodes for a running development cluster.
+//! Adds nodes to a running development cluster, by copying the configuration of its first node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,7 @@ use kctl_sandbox::dev::ports;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-
-fn text<'a>(node: &'a Value, key: &str) -> &'a str {
-    node[key].as_str().unwrap()
-}
+use crate::shapes::text;
 
 /// The path of the agent's configuration on a node of a development cluster.
 pub fn agent_config(node: &Value) -> PathBuf {
@@ -25,12 +22,17 @@ pub fn new_node(cluster: &Cluster, id: &str) -> (PathBuf, PathBuf) {
 
 /// Like [`new_node`], in another group.
 pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBuf) {
-    let old = &cluster.nodes()[0];
+    let template_node = &cluster.nodes()[0];
     let home = cluster.dir.join("nodes").join(id);
     fs::create_dir_all(&home).unwrap();
+
+    // The new Kong gets its own prefix and ports, and none of the installed plugins.
     let mut ports = ports::reserve(3).unwrap().into_iter();
     let mut conf = String::new();
-    for line in fs::read_to_string(text(old, "conf")).unwrap().lines() {
+    for line in fs::read_to_string(text(template_node, "conf"))
+        .unwrap()
+        .lines()
+    {
         let key = line.split('=').next().unwrap().trim();
         conf += &match key {
             "prefix" => format!("prefix = {}\n", home.join("prefix").display()),
@@ -43,14 +45,15 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
         };
     }
     fs::write(home.join("kong.conf"), conf).unwrap();
-    let agent = fs::read_to_string(agent_config(old))
+
+    let agent_toml = fs::read_to_string(agent_config(template_node))
         .unwrap()
-        .replace(text(old, "id"), id);
-    let agent = agent.replace("group = \"default\"", &format!("group = {group:?}"));
+        .replace(text(template_node, "id"), id);
+    let agent_toml = agent_toml.replace("group = \"default\"", &format!("group = {group:?}"));
     let config = home.join("agent.toml");
-    // Without a control plane, the node cannot join.
-    let created = cluster.kctl(&["node", "token", "create", "--group", group]);
-    let token = created.out.split_whitespace().last().unwrap_or_default();
-    fs::write(&config, format!("join_token = \"{token}\"\n{agent}")).unwrap();
+    // This may fail: while no member runs, the token stays empty and the node cannot join.
+    let output = cluster.kctl(&["node", "token", "create", "--group", group]);
+    let token = output.out.split_whitespace().last().unwrap_or_default();
+    fs::write(&config, format!("join_token = \"{token}\"\n{agent_toml}")).unwrap();
     (home, config)
 }

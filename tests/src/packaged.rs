@@ -18,8 +18,10 @@ use crate::shapes::{reshape, stop_kong, text};
 use crate::skip;
 
 /// Kong's user. nginx needs an account with a group of the same name, and every Linux has this one.
+// RENAME: KONG_ACCOUNT
 pub const ACCOUNT: &str = "daemon";
 /// A local user who has nothing to do with Kong.
+// RENAME: UNRELATED_UID
 pub const STRANGER: u32 = 4242;
 /// The group that reads the key. Kong's user is in it only through its supervisor.
 pub const KEY_GROUP: u32 = 4300;
@@ -36,7 +38,7 @@ pub enum Master {
 pub struct PackagedNode {
     /// Its entry of `dev.json`, with the new paths.
     pub node: Value,
-    /// Root's directory around all of it.
+    /// The directory that holds all files of the node. It belongs to root.
     pub home: PathBuf,
     pub config: PathBuf,
     agent: Option<Daemon>,
@@ -51,6 +53,7 @@ pub fn can_switch_users() -> bool {
     is_root
 }
 
+// RENAME: kong_user_id
 pub fn kongs_user() -> u32 {
     run(Command::new("id").args(["-u", ACCOUNT]))
         .trim()
@@ -58,7 +61,7 @@ pub fn kongs_user() -> u32 {
         .unwrap()
 }
 
-/// A line of bash as `user`, in `directory`.
+/// Builds a command that runs a line of bash as `user`, in `directory`.
 pub fn shell_as(user: u32, directory: &Path, line: &str) -> Command {
     let mut command = Command::new("bash");
     command
@@ -76,14 +79,15 @@ pub fn write_with_mode(path: &Path, content: &str, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// What the package's installation script does.
+/// Makes Kong's user the owner of `path` and all below it, as the package's install script does.
+// RENAME: chown_to_kong
 pub fn give_to_kong(path: &Path) {
     // Kong may delete a file meanwhile.
-    let _gone = Command::new("chown")
+    let _ = Command::new("chown")
         .args(["-R", &format!("{ACCOUNT}:")])
         .arg(path)
         .output();
-    let _gone = Command::new("chmod").args(["-R", "g=u"]).arg(path).output();
+    let _ = Command::new("chmod").args(["-R", "g=u"]).arg(path).output();
     assert_eq!(fs::symlink_metadata(path).unwrap().uid(), kongs_user());
 }
 
@@ -95,16 +99,16 @@ fn run(command: &mut Command) -> String {
 impl PackagedNode {
     /// Converts a node of a cluster with `--no-restart`. Kong runs afterwards, but no agent.
     pub fn convert(cluster: &Cluster, id: &str, master: Master) -> Self {
-        let former = cluster.node(id);
-        if former["agent_pid"] != 0 {
-            stop(&former["agent_pid"]);
+        let original_node = cluster.node(id);
+        if original_node["agent_pid"] != 0 {
+            stop(&original_node["agent_pid"]);
         }
-        stop_kong(&former);
+        stop_kong(&original_node);
 
-        let config = agent_config(&former);
+        let config = agent_config(&original_node);
         let home = config.parent().unwrap().to_owned();
         let mut packaged = Self {
-            node: former,
+            node: original_node,
             home,
             config,
             agent: None,
@@ -122,15 +126,11 @@ impl PackagedNode {
             );
             packaged.node["supervisor"] = line.into();
         }
-        // The node's own port makes the address unique.
+
+        // All nodes use port 443, so each derives its own loopback address from its proxy port.
         let proxy = text(&packaged.node, "proxy").trim_start_matches("http://");
-        let [high, low] = proxy
-            .rsplit(':')
-            .next()
-            .unwrap()
-            .parse::<u16>()
-            .unwrap()
-            .to_be_bytes();
+        let (_, port) = proxy.rsplit_once(':').unwrap();
+        let [high, low] = port.parse::<u16>().unwrap().to_be_bytes();
         let listen = format!("{proxy}, 127.1.{high}.{low}:443 ssl");
         reshape(
             &packaged.node,
@@ -166,30 +166,39 @@ impl PackagedNode {
         self.set_path("conf", &etc.join("kong.conf"));
     }
 
+    /// Writes a certificate and its key, and returns their paths in this order.
     fn create_key(&self) -> [String; 2] {
         let [certificate, key] =
             ["tls.crt", "tls.key"].map(|name| self.home.join(name).display().to_string());
-        let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
-        write_with_mode(Path::new(&certificate), &made.cert.pem(), 0o644);
-        write_with_mode(Path::new(&key), &made.signing_key.serialize_pem(), 0o640);
+        let certified_key = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+        write_with_mode(Path::new(&certificate), &certified_key.cert.pem(), 0o644);
+        write_with_mode(
+            Path::new(&key),
+            &certified_key.signing_key.serialize_pem(),
+            0o640,
+        );
         chown(&key, None, Some(KEY_GROUP)).unwrap();
         [certificate, key]
     }
 
-    /// The new executable notes the user and the variables of each call.
+    /// Replaces Kong's executable with a script that records the user and the variables of each call.
     fn wrap_executable(&mut self) {
-        let mut real = self.path("kong");
-        let is_closed = |step: &Path| fs::metadata(step).unwrap().mode() & 0o001 == 0;
-        // The stand-in may be built in root's home.
-        if fs::canonicalize(&real).unwrap().ancestors().any(is_closed) {
-            run(Command::new("cp").arg(&real).arg(&self.home));
-            real = self.home.join(real.file_name().unwrap());
+        let mut real_kong = self.path("kong");
+        let is_closed_to_others = |path: &Path| fs::metadata(path).unwrap().mode() & 0o001 == 0;
+        // The stand-in may be built in root's home, which Kong's user cannot enter.
+        if fs::canonicalize(&real_kong)
+            .unwrap()
+            .ancestors()
+            .any(is_closed_to_others)
+        {
+            run(Command::new("cp").arg(&real_kong).arg(&self.home));
+            real_kong = self.home.join(real_kong.file_name().unwrap());
         }
         self.forget_calls();
         let script = format!(
             "#!/bin/sh\n{{ echo \"call by $(id -u)\"; export -p; }} >>'{}'\nexec '{}' \"$@\"\n",
             self.home.join("calls").display(),
-            real.display()
+            real_kong.display()
         );
         write_with_mode(&self.home.join("bin/kong"), &script, 0o755);
         self.set_path("kong", &self.home.join("bin/kong"));
@@ -210,7 +219,7 @@ impl PackagedNode {
         text(&self.node, key).into()
     }
 
-    /// Gives Kong's files to its user again.
+    /// Gives Kong's files to its user again, as an upgrade of the package does.
     pub fn upgrade_package(&self) {
         for directory in [
             self.home.join("etc"),
@@ -221,17 +230,19 @@ impl PackagedNode {
         }
     }
 
-    /// What Kong's executable has noted: `call by USER`, and then its variables.
+    /// The recorded calls of Kong's executable: for each, `call by USER` and then its variables.
     pub fn calls(&self) -> String {
         fs::read_to_string(self.home.join("calls")).unwrap()
     }
 
+    // RENAME: clear_calls
     pub fn forget_calls(&self) {
         write_with_mode(&self.home.join("calls"), "", 0o666);
     }
 
     /// Runs a line of bash as Kong's user, in the node's home.
     #[track_caller]
+    // RENAME: run_as_kong
     pub fn as_kong(&self, line: &str) {
         run(&mut shell_as(kongs_user(), &self.home, line));
     }
@@ -244,7 +255,9 @@ impl PackagedNode {
     }
 
     pub fn stop_agent(&mut self) {
-        self.agent.take().into_iter().for_each(Daemon::stop);
+        if let Some(agent) = self.agent.take() {
+            agent.stop();
+        }
     }
 
     /// Stops the agent and Kong, as before a reboot.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+/// A plugin's schema, with the placeholder `NAME`.
 pub const SCHEMA: &str = r#"local typedefs = require "kong.db.schema.typedefs"
 return {
   name = "NAME",
@@ -12,9 +13,9 @@ return {
 }
 "#;
 
-fn handler(version: &str, more: &str) -> String {
+fn handler_source(version: &str, extra_code: &str) -> String {
     format!(
-        "local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\n{more}\nfunction Handler:header_filter(conf)\n  \
+        "local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\n{extra_code}\nfunction Handler:header_filter(conf)\n  \
          kong.response.set_header(conf.header, \"{version}\")\nend\nreturn Handler\n"
     )
 }
@@ -27,18 +28,19 @@ pub fn write(
     handler: Option<&str>,
     schema: Option<&str>,
 ) -> PathBuf {
-    let base = root.join(dir);
-    let lua = base.join("kong/plugins").join(name);
+    let source_dir = root.join(dir);
+    let lua = source_dir.join("kong/plugins").join(name);
     std::fs::create_dir_all(&lua).unwrap();
     for (file, text) in [("handler.lua", handler), ("schema.lua", schema)] {
         if let Some(text) = text {
             std::fs::write(lua.join(file), text.replace("NAME", name)).unwrap();
         }
     }
-    base
+    source_dir
 }
 
 /// A working plugin that sets a response header to its version.
+// RENAME: working
 pub fn good(root: &Path, name: &str, version: &str) -> PathBuf {
     with_code(root, name, version, "")
 }
@@ -49,90 +51,101 @@ pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf 
         root,
         &format!("{name}-{version}"),
         name,
-        Some(&handler(version, code)),
+        Some(&handler_source(version, code)),
         Some(SCHEMA),
     )
 }
 
-/// The files of a plugin that [`write`] wrote below `base`, as they must be on a node.
-pub fn files(base: &Path, name: &str) -> crate::node_invariants::Files {
-    let dir = base.join("kong/plugins").join(name);
+/// The files of a plugin that [`write`] wrote below `source_dir`, as they must be on a node.
+pub fn files(source_dir: &Path, name: &str) -> crate::node_invariants::Files {
+    let dir = source_dir.join("kong/plugins").join(name);
     let file = |f: &str| (f.to_owned(), std::fs::read_to_string(dir.join(f)).unwrap());
     ["handler.lua", "schema.lua"].map(file).into()
 }
 
-/// A plugin that loads only if nginx defines the shared dictionary `dict`. `more` is the text of its kctl.toml.
+/// A plugin that loads only if nginx defines the shared dictionary `dict`. `kctl_toml` is the text of its kctl.toml.
+// RENAME: with_shared_dict
 pub fn needs_dict(
     root: &Path,
     name: &str,
     version: &str,
     dict: &str,
-    more: Option<&str>,
+    kctl_toml: Option<&str>,
 ) -> PathBuf {
     let code = format!("local cache = ngx.shared.{dict}\ncache:set(\"x\", 1)\n");
-    let base = write(
+    let source_dir = write(
         root,
         &format!("{name}-{version}"),
         name,
-        Some(&handler(version, &code)),
+        Some(&handler_source(version, &code)),
         Some(SCHEMA),
     );
-    if let Some(text) = more {
-        std::fs::write(base.join("kong/plugins").join(name).join("kctl.toml"), text).unwrap();
+    if let Some(text) = kctl_toml {
+        std::fs::write(
+            source_dir.join("kong/plugins").join(name).join("kctl.toml"),
+            text,
+        )
+        .unwrap();
     }
-    base
+    source_dir
 }
 
-/// A plugin with database migrations. The flag gives a migration a second part, which runs after the last node.
+/// A plugin with database migrations, each given as `(name, has_teardown)`. A teardown is the part
+/// that runs after the last node.
+// RENAME: with_migrations
 pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, bool)]) -> PathBuf {
-    let base = good(root, name, version);
-    let place = base.join("kong/plugins").join(name).join("migrations");
-    std::fs::create_dir_all(&place).unwrap();
+    let source_dir = good(root, name, version);
+    let migrations_dir = source_dir
+        .join("kong/plugins")
+        .join(name)
+        .join("migrations");
+    std::fs::create_dir_all(&migrations_dir).unwrap();
     let names: Vec<String> = migrations
         .iter()
-        .map(|(step, _)| format!("{step:?}"))
+        .map(|(migration, _)| format!("{migration:?}"))
         .collect();
     std::fs::write(
-        place.join("init.lua"),
+        migrations_dir.join("init.lua"),
         format!("return {{ {} }}\n", names.join(", ")),
     )
     .unwrap();
-    for (step, second) in migrations {
-        let table = format!("{name}_{step}").replace('-', "_");
+    for (migration, has_teardown) in migrations {
+        let table = format!("{name}_{migration}").replace('-', "_");
         let up =
             format!("up = [[ CREATE TABLE IF NOT EXISTS \"{table}\" (\"id\" UUID PRIMARY KEY); ]]");
-        let teardown = if *second {
+        let teardown = if *has_teardown {
             ", teardown = function() end"
         } else {
             ""
         };
         let text = format!("return {{ postgres = {{ {up}{teardown} }} }}\n");
-        std::fs::write(place.join(format!("{step}.lua")), text).unwrap();
+        std::fs::write(migrations_dir.join(format!("{migration}.lua")), text).unwrap();
     }
-    base
+    source_dir
 }
 
 /// A plugin that passes every preflight, but whose `init_worker` throws when workers start.
 pub fn broken_init_worker(root: &Path, name: &str, version: &str) -> PathBuf {
-    let more = "function Handler:init_worker()\n  error(\"init_worker went wrong\")\nend\n";
+    let extra_code = "function Handler:init_worker()\n  error(\"init_worker went wrong\")\nend\n";
     write(
         root,
         &format!("{name}-{version}-init"),
         name,
-        Some(&handler(version, more)),
+        Some(&handler_source(version, extra_code)),
         Some(SCHEMA),
     )
 }
 
 /// Like [`broken_init_worker`], but fails only on a node with a file `poison` in its prefix.
+// RENAME: broken_on_poisoned_node
 pub fn poisonable(root: &Path, name: &str, version: &str) -> PathBuf {
-    let more = "function Handler:init_worker()\n  if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
+    let extra_code = "function Handler:init_worker()\n  if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
                 error(\"this node is poisoned\")\n  end\nend\n";
     write(
         root,
         &format!("{name}-{version}-poisonable"),
         name,
-        Some(&handler(version, more)),
+        Some(&handler_source(version, extra_code)),
         Some(SCHEMA),
     )
 }
@@ -143,6 +156,7 @@ pub struct BrokenPlugin {
     pub kind: &'static str,
     handler: Option<&'static str>,
     schema: Option<&'static str>,
+    // RENAME: expected_error
     pub words: &'static str,
 }
 

@@ -1,4 +1,6 @@
-//! Signals to processes. What stops or ends a process returns only when that has happened.
+//! Sends signals to processes. The functions that freeze or end one wait until that has happened.
+//!
+//! A pid is a JSON value, because tests take it from `dev.json`.
 
 use std::process::Command;
 
@@ -12,12 +14,12 @@ use crate::wait::{saw, until};
 pub fn signal(pid: &Value, signal: &str) {
     // `dev.json` has 0 for a process that does not run. `kill` would take that for the test's own process group.
     assert_ne!(pid, 0, "the process for SIG{signal} does not run");
-    let done = Command::new("kill")
+    let status = Command::new("kill")
         .arg(format!("-{signal}"))
         .arg(pid.to_string())
         .status()
         .unwrap();
-    assert!(done.success(), "kill -{signal} {pid}");
+    assert!(status.success(), "kill -{signal} {pid}");
 }
 
 #[track_caller]
@@ -35,6 +37,7 @@ pub fn stop(pid: &Value) {
 
 /// Freezes a process. The signal goes to one thread, and the others run on until that thread gets a processor.
 #[track_caller]
+// RENAME: freeze
 pub fn hold(pid: &Value) {
     signal(pid, "STOP");
     until(&format!("{pid} to stop"), || {
@@ -44,6 +47,7 @@ pub fn hold(pid: &Value) {
 
 /// Waits until the files and ports of a process are free.
 #[track_caller]
+// RENAME: wait_for_exit
 pub fn until_ended(pid: &Value) {
     until(&format!("{pid} to end"), || {
         (saw(state(pid)) == State::Ended).then_some(())
@@ -53,29 +57,44 @@ pub fn until_ended(pid: &Value) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Running,
+    /// Frozen by SIGSTOP.
+    // RENAME: Frozen
     Held,
     Ended,
 }
 
 /// The state of all threads: the first one can be a zombie while the others still have the files open.
 pub fn state(pid: &Value) -> State {
-    let has_ended = |state: char| matches!(state, 'Z' | 'X');
-    // A list of threads can miss some while others exit, so only their number proves the end.
-    let process = Process::new(i32::try_from(pid.as_i64().unwrap()).unwrap()).ok();
-    let Some(process) = process.filter(|process| {
-        process
-            .stat()
-            .is_ok_and(|stat| !has_ended(stat.state) || stat.num_threads > 1)
-    }) else {
+    let Ok(process) = Process::new(i32::try_from(pid.as_i64().unwrap()).unwrap()) else {
         return State::Ended;
     };
+    let Ok(stat) = process.stat() else {
+        return State::Ended;
+    };
+    // A list of threads can miss some while others exit, so only their number proves the end.
+    if has_ended(stat.state) && stat.num_threads <= 1 {
+        return State::Ended;
+    }
 
     let states = process
         .tasks()
         .into_iter()
         .flatten()
         .filter_map(|task| Some(task.ok()?.stat().ok()?.state));
-    let alive: Vec<char> = states.filter(|state| !has_ended(*state)).collect();
-    let is_held = !alive.is_empty() && alive.iter().all(|state| matches!(state, 'T' | 't'));
-    if is_held { State::Held } else { State::Running }
+    let live_states: Vec<char> = states.filter(|state| !has_ended(*state)).collect();
+    if !live_states.is_empty() && live_states.into_iter().all(is_stopped) {
+        State::Held
+    } else {
+        State::Running
+    }
+}
+
+/// Whether a thread's state in `/proc` is "zombie" or "dead".
+fn has_ended(state: char) -> bool {
+    matches!(state, 'Z' | 'X')
+}
+
+/// Whether a thread's state in `/proc` is "stopped", by a signal or by a tracer.
+fn is_stopped(state: char) -> bool {
+    matches!(state, 'T' | 't')
 }

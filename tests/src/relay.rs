@@ -15,7 +15,7 @@ pub struct Relay {
 #[derive(Debug, Default)]
 struct State {
     is_cut: bool,
-    open: Vec<TcpStream>,
+    open_streams: Vec<TcpStream>,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -23,8 +23,11 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl Relay {
+    /// Starts a relay to `target` on an unused port.
+    ///
     /// # Errors
     /// Those of binding a port on loopback.
+    // RENAME: start
     pub fn to(target: &str) -> io::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?;
@@ -35,35 +38,39 @@ impl Relay {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // A client whose connection ends at once tries again.
-                let _ = pass(client, &target, &shared);
+                let _ = forward(client, &target, &shared);
             }
         });
         Ok(Self { address, state })
     }
 
-    /// Ends all connections, and all further ones at once.
+    /// Closes all open connections, and from now on each new one as soon as it arrives.
+    // RENAME: disconnect
     pub fn cut(&self) {
         let mut state = lock(&self.state);
         state.is_cut = true;
-        for stream in state.open.drain(..) {
+        for stream in state.open_streams.drain(..) {
             // It may have ended already.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
+    /// Forwards new connections again.
+    // RENAME: reconnect
     pub fn mend(&self) {
         lock(&self.state).is_cut = false;
     }
 }
 
-fn pass(client: TcpStream, target: &str, state: &Mutex<State>) -> io::Result<()> {
+/// Connects a client to `target`, with one copying thread for each direction.
+fn forward(client: TcpStream, target: &str, state: &Mutex<State>) -> io::Result<()> {
     let mut state = lock(state);
     if state.is_cut {
         return Ok(());
     }
     let server = TcpStream::connect(target)?;
     for (from, to) in [(&client, &server), (&server, &client)] {
-        state.open.push(from.try_clone()?);
+        state.open_streams.push(from.try_clone()?);
         let mut from = from.try_clone()?;
         let mut to = to.try_clone()?;
         thread::spawn(move || {

@@ -5,6 +5,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use procfs::process::Process;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The limit of open files in a member's unit file.
 const OPEN_FILES: u64 = 65_536;
@@ -23,17 +24,17 @@ impl ChildGuard {
 
     /// Kills the process, as if its machine had failed.
     pub fn kill(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 
     /// The processor time that it has used so far.
-    pub fn computed(&self) -> Duration {
-        computed(self.pid())
+    pub fn cpu_time(&self) -> Duration {
+        cpu_time(self.pid())
     }
 
     /// Its anonymous memory in KiB.
-    pub fn memory(&self) -> u64 {
-        memory(&self.pid().to_string())
+    pub fn anonymous_kib(&self) -> u64 {
+        anonymous_kib(&self.pid().to_string())
     }
 }
 
@@ -46,14 +47,13 @@ impl Drop for ChildGuard {
 /// Raises the limit of open files, for this process and its children, as far as the system allows. Returns the new
 /// limit.
 pub fn raise_open_files() -> u64 {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let now = getrlimit(Resource::Nofile);
+    let limits = getrlimit(Resource::Nofile);
     // Only root can raise the hard limit.
-    let _denied = setrlimit(
+    let _ = setrlimit(
         Resource::Nofile,
         Rlimit {
-            maximum: now.maximum.map(|most| most.max(OPEN_FILES)),
-            ..now
+            maximum: limits.maximum.map(|hard_limit| hard_limit.max(OPEN_FILES)),
+            ..limits
         },
     );
     kctl_control_plane::entry::raise_open_files();
@@ -61,7 +61,7 @@ pub fn raise_open_files() -> u64 {
 }
 
 /// The processor time that a process has used so far.
-pub fn computed(pid: u32) -> Duration {
+pub fn cpu_time(pid: u32) -> Duration {
     let stat = Process::new(pid.cast_signed())
         .and_then(|p| p.stat())
         .unwrap();
@@ -69,12 +69,12 @@ pub fn computed(pid: u32) -> Duration {
 }
 
 /// Anonymous memory of a process, or of `self`, in KiB.
-pub fn memory(pid: &str) -> u64 {
-    field(pid, "RssAnon")
+pub fn anonymous_kib(pid: &str) -> u64 {
+    status_kib(pid, "RssAnon")
 }
 
 /// A field of `/proc/PID/status`, in KiB.
-pub fn field(pid: &str, key: &str) -> u64 {
+pub fn status_kib(pid: &str, key: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
         .lines()

@@ -11,6 +11,7 @@ use kctl_shared::digest::Digest;
 
 use crate::plugins;
 
+/// Paths with their contents.
 pub type Files = Vec<(String, Vec<u8>)>;
 
 /// The sources of a rock.
@@ -64,13 +65,20 @@ impl TestRock {
         format!("{}-{}", self.name, self.version)
     }
 
+    /// The file name and content of the rockspec.
     pub fn rockspec(&self) -> (String, Vec<u8>) {
-        let module = |(path, _): &(String, _)| {
-            format!(
-                "[{:?}] = {path:?}, ",
-                path.rsplit_once('.').unwrap().0.replace('/', ".")
-            )
-        };
+        let mut modules = String::new();
+        for (path, _) in &self.files {
+            let (without_extension, _) = path.rsplit_once('.').unwrap();
+            let module = without_extension.replace('/', ".");
+            modules += &format!("[{module:?}] = {path:?}, ");
+        }
+        let dependencies: String = self
+            .dependencies
+            .iter()
+            .map(|dependency| format!("{dependency:?}, "))
+            .collect();
+
         let Self {
             name,
             version,
@@ -79,12 +87,7 @@ impl TestRock {
         } = self;
         let text = format!(
             "package = {name:?}\nversion = {version:?}\nsource = {{ {source} }}\ndescription = {{ license = 'MIT' }}\n\
-             dependencies = {{ {} }}\nbuild = {{ type = 'builtin', modules = {{ {} }} }}\n",
-            self.dependencies
-                .iter()
-                .map(|dependency| format!("{dependency:?}, "))
-                .collect::<String>(),
-            self.files.iter().map(module).collect::<String>(),
+             dependencies = {{ {dependencies} }}\nbuild = {{ type = 'builtin', modules = {{ {modules} }} }}\n",
         );
         (format!("{}.rockspec", self.stem()), text.into_bytes())
     }
@@ -133,6 +136,7 @@ pub fn publish(server: &Path, file: &str, bytes: &[u8]) -> PathBuf {
 
 /// A request, and the status of its answer.
 #[derive(Clone, Debug)]
+// RENAME: ServedRequest
 pub struct Served {
     pub path: String,
     pub authorization: Option<String>,
@@ -146,7 +150,7 @@ pub struct WebServer {
     pub url: String,
     directory: PathBuf,
     /// The header `Authorization` that every request needs.
-    required: Option<String>,
+    required_authorization: Option<String>,
     served: Arc<Mutex<Vec<Served>>>,
     /// The end of a path, and the bytes that answer it.
     failure: Arc<Mutex<Option<(String, String)>>>,
@@ -158,26 +162,27 @@ impl WebServer {
         let server = Self {
             url: format!("http://{}", listener.local_addr().unwrap()),
             directory: directory.into(),
-            required: authorization.map(str::to_owned),
+            required_authorization: authorization.map(str::to_owned),
             served: Arc::default(),
             failure: Arc::default(),
         };
-        let copy = server.clone();
+        let handler = server.clone();
         std::thread::spawn(move || {
-            listener
-                .incoming()
-                .flatten()
-                .for_each(|stream| drop(copy.answer(stream)))
+            for stream in listener.incoming().flatten() {
+                let _ = handler.answer(stream);
+            }
         });
         server
     }
 
     /// The requests since the last call.
+    // RENAME: take_requests
     pub fn served(&self) -> Vec<Served> {
         std::mem::take(&mut self.served.lock().unwrap())
     }
 
-    /// Answers the paths with this ending by these bytes, status line included. `/login` stays a web page.
+    /// Makes the server send `answer`, which includes the status line, for all paths with this ending.
+    /// `/login` stays a web page.
     pub fn fail(&self, ending: &str, answer: &str) {
         *self.failure.lock().unwrap() = Some((ending.into(), answer.into()));
     }
@@ -187,69 +192,126 @@ impl WebServer {
     }
 
     fn answer(&self, mut stream: TcpStream) -> std::io::Result<()> {
-        let lines = BufReader::new(stream.try_clone()?)
-            .lines()
-            .map_while(Result::ok);
-        let lines: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        let header = |name: &str| {
-            let mut headers = lines.iter().filter_map(|line| line.split_once(": "));
-            headers
-                .find(|(key, _)| key.eq_ignore_ascii_case(name))
-                .map(|(_, value)| value.to_owned())
-        };
-        let target = lines
-            .first()
-            .and_then(|line| line.split(' ').nth(1))
-            .unwrap_or("/");
-        let path = target
-            .trim_start_matches("http://")
-            .split_once('/')
-            .unwrap_or_default()
-            .1
-            .to_owned();
-        match self
-            .failure
-            .lock()
-            .unwrap()
-            .as_ref()
-            .filter(|(ending, _)| path.ends_with(ending))
-        {
-            _ if path == "login" && header("if-none-match").is_some() => {
-                return stream.write_all(b"HTTP/1.1 304 -\r\nConnection: close\r\n\r\n");
-            }
-            _ if path == "login" => {
-                return stream.write_all(b"HTTP/1.1 200 -\r\nConnection: close\r\n\r\n<html>");
-            }
-            Some((_, answer)) => return stream.write_all(answer.as_bytes()),
-            None => {}
+        let request = Request::read(&stream);
+        if let Some(raw_response) = self.fixed_response(&request) {
+            return stream.write_all(raw_response.as_bytes());
         }
 
-        let authorization = header("authorization");
-        let redirect = std::fs::read_to_string(self.directory.join(format!("{path}.redirect")));
-        let (status, head, body) = match (redirect, std::fs::read(self.directory.join(&path))) {
-            _ if self.required.is_some() && authorization != self.required => {
-                (401, String::new(), Vec::new())
-            }
-            (Ok(to), _) => (302, format!("Location: {to}\r\n"), Vec::new()),
-            (_, Err(_)) => (404, String::new(), Vec::new()),
-            (_, Ok(body)) => match format!("\"{}\"", Digest::of(&body).hex()) {
-                etag if header("if-none-match").as_ref() == Some(&etag) => {
-                    (304, String::new(), Vec::new())
-                }
-                etag => (200, format!("ETag: {etag}\r\n"), body),
-            },
-        };
-
+        let Response {
+            status,
+            headers,
+            body,
+        } = self.serve_file(&request);
         self.served.lock().unwrap().push(Served {
-            path,
-            authorization,
+            path: request.path,
+            authorization: request.authorization,
             status,
         });
         let length = body.len();
         write!(
             stream,
-            "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {length}\r\n{head}\r\n"
+            "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
         )?;
         stream.write_all(&body)
+    }
+
+    /// The whole response for the login page or an injected failure. Neither is recorded.
+    fn fixed_response(&self, request: &Request) -> Option<String> {
+        if request.path == "login" {
+            let response = match request.if_none_match {
+                Some(_) => "HTTP/1.1 304 -\r\nConnection: close\r\n\r\n",
+                None => "HTTP/1.1 200 -\r\nConnection: close\r\n\r\n<html>",
+            };
+            return Some(response.into());
+        }
+        match &*self.failure.lock().unwrap() {
+            Some((ending, response)) if request.path.ends_with(ending) => Some(response.clone()),
+            _ => None,
+        }
+    }
+
+    fn serve_file(&self, request: &Request) -> Response {
+        if self.required_authorization.is_some()
+            && request.authorization != self.required_authorization
+        {
+            return Response::empty(401);
+        }
+
+        let path = &request.path;
+        if let Ok(url) = std::fs::read_to_string(self.directory.join(format!("{path}.redirect"))) {
+            return Response {
+                headers: format!("Location: {url}\r\n"),
+                ..Response::empty(302)
+            };
+        }
+        let Ok(body) = std::fs::read(self.directory.join(path)) else {
+            return Response::empty(404);
+        };
+
+        let etag = format!("\"{}\"", Digest::of(&body).hex());
+        if request.if_none_match.as_ref() == Some(&etag) {
+            return Response::empty(304);
+        }
+        Response {
+            status: 200,
+            headers: format!("ETag: {etag}\r\n"),
+            body,
+        }
+    }
+}
+
+struct Request {
+    /// Has no leading slash.
+    path: String,
+    authorization: Option<String>,
+    if_none_match: Option<String>,
+}
+
+impl Request {
+    fn read(stream: &TcpStream) -> Self {
+        let lines: Vec<String> = BufReader::new(stream)
+            .lines()
+            .map_while(Result::ok)
+            .take_while(|line| !line.is_empty())
+            .collect();
+        let target = lines
+            .first()
+            .and_then(|line| line.split(' ').nth(1))
+            .unwrap_or("/");
+        // A request to a proxy has a whole URL as its target.
+        let (_host, path) = target
+            .trim_start_matches("http://")
+            .split_once('/')
+            .unwrap_or_default();
+        Self {
+            path: path.to_owned(),
+            authorization: find_header(&lines, "authorization"),
+            if_none_match: find_header(&lines, "if-none-match"),
+        }
+    }
+}
+
+fn find_header(lines: &[String], name: &str) -> Option<String> {
+    lines
+        .iter()
+        .filter_map(|line| line.split_once(": "))
+        .find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.to_owned())
+}
+
+struct Response {
+    status: u16,
+    /// Each header ends with its line end.
+    headers: String,
+    body: Vec<u8>,
+}
+
+impl Response {
+    fn empty(status: u16) -> Self {
+        Self {
+            status,
+            headers: String::new(),
+            body: Vec::new(),
+        }
     }
 }

@@ -1,4 +1,7 @@
-//! A command returns when a majority has its change. A test that then turns to one member or agent waits here first.
+//! Waits until a change has reached every member and agent.
+//!
+//! A command returns as soon as a majority of the members has its change. A test that then inspects
+//! one particular member or agent would race with the replication, so it waits here first.
 
 use std::path::Path;
 
@@ -14,53 +17,70 @@ impl Cluster {
     /// and until every agent has reported on its newest spec. Processes that are held or have ended do not count.
     #[track_caller]
     pub fn settle(&self) {
-        let (index, digests) = until("a leader", || {
-            let status = self.try_json(&["status"])?;
-            let members = status["cluster"]["members"].as_array()?;
-            let leader = members.iter().find(|member| member["state"] == "leader")?;
-            let digests = status["plugins"]
-                .as_array()?
-                .iter()
-                .map(|plugin| text(plugin, "digest").to_owned());
-            Some((
-                leader["applied_index"].as_u64()?,
-                digests.collect::<Vec<_>>(),
-            ))
-        });
+        let (index, digests) = until("a leader", || self.leader_progress());
 
         for member in self.members() {
-            until(
-                &format!(
-                    "member {} to have index {index} and {digests:?}",
-                    member["id"]
-                ),
-                || {
-                    let has_all = || digests.iter().all(|digest| has_artifact(&member, digest));
-                    let is_away = state(&member["pid"]) != State::Running;
-                    // The leader knows only what it has sent to the member.
-                    let applied = || self.metric(text(&member, "http"), "kctl_raft_applied_index");
-                    (is_away || applied()? >= index && has_all()).then_some(())
-                },
-            );
+            self.wait_for_member(&member, index, &digests);
         }
         for node in self.nodes() {
-            until(&format!("{} to have its newest spec", node["id"]), || {
-                let is_away = state(&node["agent_pid"]) != State::Running;
-                (is_away
-                    || self.try_json(&["node", "get", text(&node, "id")])?["has_newest_spec"]
-                        == true)
-                    .then_some(())
-            });
+            self.wait_for_agent(&node);
         }
+    }
+
+    /// The leader's applied index, and the digests of the installed plugins.
+    fn leader_progress(&self) -> Option<(u64, Vec<String>)> {
+        let status = self.try_json(&["status"])?;
+        let members = status["cluster"]["members"].as_array()?;
+        let leader = members.iter().find(|member| member["state"] == "leader")?;
+        let digests = status["plugins"]
+            .as_array()?
+            .iter()
+            .map(|plugin| text(plugin, "digest").to_owned());
+        Some((
+            leader["applied_index"].as_u64()?,
+            digests.collect::<Vec<_>>(),
+        ))
+    }
+
+    #[track_caller]
+    fn wait_for_member(&self, member: &Value, index: u64, digests: &[String]) {
+        let what = format!(
+            "member {} to have index {index} and {digests:?}",
+            member["id"]
+        );
+        until(&what, || {
+            if state(&member["pid"]) != State::Running {
+                return Some(());
+            }
+            // Ask the member itself: the leader knows only what it has sent there.
+            let applied_index = self.metric(text(member, "http"), "kctl_raft_applied_index")?;
+            if applied_index < index {
+                return None;
+            }
+            digests
+                .iter()
+                .all(|digest| has_artifact(member, digest))
+                .then_some(())
+        });
+    }
+
+    #[track_caller]
+    fn wait_for_agent(&self, node: &Value) {
+        until(&format!("{} to have its newest spec", node["id"]), || {
+            if state(&node["agent_pid"]) != State::Running {
+                return Some(());
+            }
+            let view = self.try_json(&["node", "get", text(node, "id")])?;
+            (view["has_newest_spec"] == true).then_some(())
+        });
     }
 }
 
 fn has_artifact(member: &Value, digest: &str) -> bool {
+    if digest.is_empty() {
+        return true;
+    }
     let file = format!("artifacts/{}.tar", digest.trim_start_matches("sha256:"));
-    digest.is_empty()
-        || saw(Path::new(text(member, "data_dir"))
-            .join(file)
-            .metadata()
-            .map(drop))
-        .is_ok()
+    let path = Path::new(text(member, "data_dir")).join(file);
+    saw(path.metadata().map(drop)).is_ok()
 }

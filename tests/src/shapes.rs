@@ -1,4 +1,7 @@
-//! Changes the configuration of nodes in a development cluster, and runs a plugin's whole life cycle on them.
+//! Acts on the Kongs of a development cluster: runs their commands, changes their configuration,
+//! creates a route, and takes a plugin through its whole life cycle.
+//!
+//! A `node` is an entry of `dev.json`; see [`crate::cluster`].
 
 use std::fs;
 use std::path::Path;
@@ -10,58 +13,61 @@ use crate::cluster::{Cluster, header, request};
 use crate::process::until_ended;
 use crate::{plugins, until};
 
+/// The string under `key` in a JSON object. Panics if there is none.
+// RENAME: str_field
 pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
     node[key].as_str().unwrap()
 }
 
 /// Runs a command of Kong, through the command line in `supervisor` if the node has one.
+// RENAME: run_kong
 pub fn kong(node: &Value, args: &[&str]) -> String {
     let supervisor = node["supervisor"].as_str().unwrap_or_default();
     let mut words = supervisor.split_whitespace().chain([text(node, "kong")]);
-    let ended = Command::new(words.next().unwrap())
+    let output = Command::new(words.next().unwrap())
         .args(words)
         .args(args)
         .output()
         .unwrap();
-    String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
 /// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the end.
 pub fn stop_kong(node: &Value) {
     let master =
         fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
-    let said = kong(node, &["stop", "-p", text(node, "prefix")]);
-    assert!(said.contains("Kong stopped"), "{said}");
+    let output = kong(node, &["stop", "-p", text(node, "prefix")]);
+    assert!(output.contains("Kong stopped"), "{output}");
     until_ended(&master.trim().parse().unwrap());
 }
 
 /// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its Kong.
-pub fn reshape(node: &Value, lines: &[(&str, &str)]) {
+// RENAME: restart_with_settings
+pub fn reshape(node: &Value, settings: &[(&str, &str)]) {
     let conf = text(node, "conf");
-    let old = fs::read_to_string(conf).unwrap();
-    let key = |line: &str| line.split('=').next().unwrap_or_default().trim().to_owned();
-    let kept = old
-        .lines()
-        .filter(|line| lines.iter().all(|(k, _)| key(line) != *k));
-    let new = lines.iter().filter(|(_, value)| !value.is_empty());
-    let new = new.map(|(key, value)| format!("{key} = {value}"));
-    fs::write(
-        conf,
-        kept.map(str::to_owned)
-            .chain(new)
-            .collect::<Vec<_>>()
-            .join("\n")
-            + "\n",
-    )
-    .unwrap();
+    let mut new_lines = Vec::new();
+    for line in fs::read_to_string(conf).unwrap().lines() {
+        let line_key = line.split('=').next().unwrap_or_default().trim();
+        if settings.iter().all(|(key, _)| *key != line_key) {
+            new_lines.push(line.to_owned());
+        }
+    }
+    for (key, value) in settings {
+        if !value.is_empty() {
+            new_lines.push(format!("{key} = {value}"));
+        }
+    }
+    fs::write(conf, new_lines.join("\n") + "\n").unwrap();
+
     // Kong can only restart if it was started before.
-    let known = Path::new(text(node, "prefix")).join(".kong_env").exists();
-    let verb = if known { "restart" } else { "start" };
-    let said = kong(node, &[verb, "-c", conf, "-p", text(node, "prefix")]);
-    assert!(said.contains("Kong started"), "{said}");
+    let was_started = Path::new(text(node, "prefix")).join(".kong_env").exists();
+    let verb = if was_started { "restart" } else { "start" };
+    let output = kong(node, &[verb, "-c", conf, "-p", text(node, "prefix")]);
+    assert!(output.contains("Kong started"), "{output}");
 }
 
 /// Waits until each proxy's responses carry this version of the plugin. Control planes of a hybrid setup have no proxy.
+// RENAME: wait_until_served
 pub fn until_served(nodes: &[Value], version: Option<&str>) {
     let proxies: Vec<&Value> = nodes
         .iter()
@@ -80,10 +86,10 @@ pub fn until_served(nodes: &[Value], version: Option<&str>) {
     });
 }
 
-fn create(cluster: &Cluster, path: &str, body: Value) {
+fn create_entity(cluster: &Cluster, path: &str, body: Value) {
     let url = format!("{}{path}", text(&cluster.nodes()[0], "admin"));
-    let (code, said) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
-    assert_eq!(code, 201, "{path}: {said}");
+    let (code, response) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
+    assert_eq!(code, 201, "{path}: {response}");
 }
 
 /// Creates the route `/r` and enables the plugin on it.
@@ -93,8 +99,8 @@ pub fn use_on_route(cluster: &Cluster, plugin: &str) {
 
 /// Like [`use_on_route`], with an upstream that answers.
 pub fn use_on_route_to(cluster: &Cluster, plugin: &str, upstream: &str) {
-    create(cluster, "/services", json!({"name": "s", "url": upstream}));
-    create(
+    create_entity(cluster, "/services", json!({"name": "s", "url": upstream}));
+    create_entity(
         cluster,
         "/services/s/routes",
         json!({"name": "r", "paths": ["/r"]}),
@@ -104,30 +110,35 @@ pub fn use_on_route_to(cluster: &Cluster, plugin: &str, upstream: &str) {
 
 /// Enables the plugin on the route that [`use_on_route`] created.
 pub fn attach(cluster: &Cluster, plugin: &str) {
-    create(cluster, "/routes/r/plugins", json!({ "name": plugin }));
+    create_entity(cluster, "/routes/r/plugins", json!({ "name": plugin }));
 }
 
 /// Installs and uses a plugin, upgrades it, tries an upgrade that Kong rejects, and undoes the first upgrade.
-pub fn comes(cluster: &Cluster, name: &str, in_use: impl FnOnce()) {
+/// `configure_plugin` must configure the plugin on the route `/r`.
+// RENAME: install_upgrade_and_undo
+pub fn comes(cluster: &Cluster, name: &str, configure_plugin: impl FnOnce()) {
     let root = cluster.temp().to_owned();
-    let installed = cluster.install(&plugins::good(&root, name, "1.0.0"));
-    assert_eq!(installed.code, 0, "{installed:?}");
-    in_use();
+    cluster.install(&plugins::good(&root, name, "1.0.0")).ok();
+    configure_plugin();
     until_served(&cluster.nodes(), Some("1.0.0"));
-    let upgraded = cluster.install(&plugins::good(&root, name, "2.0.0"));
-    assert_eq!(upgraded.code, 0, "{upgraded:?}");
+
+    cluster.install(&plugins::good(&root, name, "2.0.0")).ok();
     until_served(&cluster.nodes(), Some("2.0.0"));
-    let refused = cluster.install_unjudged(&plugins::broken_init_worker(&root, name, "3.0.0"));
-    assert_ne!(refused.code, 0, "{refused:?}");
+
+    let output = cluster.install_unjudged(&plugins::broken_init_worker(&root, name, "3.0.0"));
+    assert_ne!(output.code, 0, "{output:?}");
     until_served(&cluster.nodes(), Some("2.0.0"));
-    let undone = cluster.kctl(&["plugin", "undo", name, "--all-nodes", "--yes"]);
-    assert_eq!(undone.code, 0, "{undone:?}");
+
+    cluster
+        .kctl(&["plugin", "undo", name, "--all-nodes", "--yes"])
+        .ok();
     until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
+/// Removes a plugin, and checks that no node has its files, lists it or runs it.
+// RENAME: remove_and_verify
 pub fn goes(cluster: &Cluster, name: &str) {
-    let removed = cluster.remove(name);
-    assert_eq!(removed.code, 0, "{removed:?}");
+    cluster.remove(name).ok();
     for node in cluster.nodes() {
         assert!(cluster.files(&node, name).is_empty());
         assert!(!cluster.directive(&node).contains(name));

@@ -1,4 +1,7 @@
 //! The one way to wait for a condition. Tests of other crates include this file.
+//!
+//! [`until`] calls a probe until it returns a value. The probe can record the values that it reads.
+//! If the wait times out, its panic shows the values of the last attempt.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -6,22 +9,24 @@ use std::time::{Duration, Instant};
 
 /// Far more than a busy machine needs for any step, so that only a fault reaches it.
 const DEADLINE: Duration = Duration::from_secs(180);
-/// The pause between two looks grows from the first to the second. Most looks start a process, and a long wait would
-/// otherwise take the processor from what it waits for.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(400));
+/// The pause between two attempts grows with the time waited. Most probes start a process, and a
+/// long wait would otherwise take the processor from the work that it waits for.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 thread_local! {
-    /// What the current look has seen, for each wait of this thread, the innermost last.
-    static SEEN: RefCell<Vec<Vec<String>>> = const { RefCell::new(Vec::new()) };
+    /// The values that the current attempt has recorded. Waits can nest, so this is a stack with
+    /// one list for each wait, the innermost last.
+    static OBSERVATIONS: RefCell<Vec<Vec<String>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// How long a test waits for anything.
 pub fn deadline() -> Duration {
-    stretched(DEADLINE)
+    apply_time_factor(DEADLINE)
 }
 
 /// Multiplies by `KCTL_TEST_TIME_FACTOR`.
-fn stretched(time: Duration) -> Duration {
+fn apply_time_factor(time: Duration) -> Duration {
     let Ok(text) = std::env::var("KCTL_TEST_TIME_FACTOR") else {
         return time;
     };
@@ -34,23 +39,29 @@ fn stretched(time: Duration) -> Duration {
     )
 }
 
-/// Returns `value`, and keeps it for the message of the wait that is looking. The helpers that run commands and send
-/// requests call this themselves.
+/// Records `value` for the timeout message of the current wait, if any, and returns it. The fixtures
+/// that run commands and send requests call this themselves.
+// RENAME: record_observation
 pub fn saw<T: Debug>(value: T) -> T {
-    SEEN.with_borrow_mut(|waits| waits.last_mut().map(|seen| seen.push(format!("{value:?}"))));
+    OBSERVATIONS.with_borrow_mut(|waits| {
+        if let Some(values) = waits.last_mut() {
+            values.push(format!("{value:?}"));
+        }
+    });
     value
 }
 
 /// Polls `probe` until it returns a value.
 ///
 /// # Panics
-/// After the [`deadline`], with `what` and all that the last look [`saw`].
+/// After the [`deadline`], with `what` and the values that the last attempt recorded.
 #[track_caller]
 pub fn until<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     within(DEADLINE, what, probe)
 }
 
-/// Like [`until`], where a later result would be wrong: a time-out of the product would bring it about too.
+/// Like [`until`], with a limit of its own. Use it where a later result would prove nothing, because
+/// one of the product's timeouts would cause it too.
 #[track_caller]
 pub fn within<T>(limit: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let wait = Wait::begin(what, limit);
@@ -58,7 +69,7 @@ pub fn within<T>(limit: Duration, what: &str, mut probe: impl FnMut() -> Option<
         if let Some(value) = probe() {
             return value;
         }
-        std::thread::sleep(wait.pause());
+        std::thread::sleep(wait.next_pause());
     }
 }
 
@@ -72,49 +83,49 @@ where
         if let Some(value) = probe().await {
             return value;
         }
-        tokio::time::sleep(wait.pause()).await;
+        tokio::time::sleep(wait.next_pause()).await;
     }
 }
 
 struct Wait<'a> {
     what: &'a str,
-    begun: Instant,
+    started_at: Instant,
     limit: Duration,
 }
 
 impl<'a> Wait<'a> {
     fn begin(what: &'a str, limit: Duration) -> Self {
-        let limit = stretched(limit);
-        SEEN.with_borrow_mut(|waits| waits.push(Vec::new()));
+        let limit = apply_time_factor(limit);
+        OBSERVATIONS.with_borrow_mut(|waits| waits.push(Vec::new()));
         Self {
             what,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             limit,
         }
     }
 
-    /// The time until the next look.
+    /// Ends a failed attempt and returns the pause before the next one. Panics after the limit.
     #[track_caller]
-    fn pause(&self) -> Duration {
-        let seen = SEEN
+    fn next_pause(&self) -> Duration {
+        let values = OBSERVATIONS
             .with_borrow_mut(|waits| waits.last_mut().map(std::mem::take))
             .unwrap_or_default();
-        let waited = self.begun.elapsed();
-        let last: String = seen
+        let elapsed = self.started_at.elapsed();
+        let observations: String = values
             .iter()
             .flat_map(|value| ["\nlast saw: ", value])
             .collect();
         assert!(
-            waited < self.limit,
-            "waited {waited:.1?} for {}{last}",
+            elapsed < self.limit,
+            "waited {elapsed:.1?} for {}{observations}",
             self.what
         );
-        (waited / 4).clamp(PAUSE.0, PAUSE.1)
+        (elapsed / 4).clamp(MIN_PAUSE, MAX_PAUSE)
     }
 }
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
-        SEEN.with_borrow_mut(Vec::pop);
+        OBSERVATIONS.with_borrow_mut(Vec::pop);
     }
 }

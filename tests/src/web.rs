@@ -16,6 +16,14 @@ const TIMEOUTS: Timeouts = Timeouts {
     keepalive: Duration::from_secs(10),
 };
 
+/// Splits an HTTPS URL into its host and its path without the leading slash.
+fn split_url(url: &str) -> (&str, &str) {
+    url.strip_prefix("https://")
+        .unwrap()
+        .split_once('/')
+        .unwrap()
+}
+
 /// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body comes without framing.
 pub(crate) async fn open(
     dialer: &Dialer,
@@ -23,11 +31,7 @@ pub(crate) async fn open(
     method: &str,
     url: &str,
 ) -> Option<(u16, BufReader<Io>)> {
-    let (host, path) = url
-        .strip_prefix("https://")
-        .unwrap()
-        .split_once('/')
-        .unwrap();
+    let (host, path) = split_url(url);
     let mut io = dialer
         .open(&format!("https://{host}"), TIMEOUTS)
         .await
@@ -38,14 +42,15 @@ pub(crate) async fn open(
     let request =
         format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{token}Content-Length: 0\r\n\r\n");
     io.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = BufReader::new(io);
+
+    let mut response = BufReader::new(io);
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        if answer.read_line(&mut head).await.ok()? == 0 {
+        if response.read_line(&mut head).await.ok()? == 0 {
             return None;
         }
     }
-    Some((head.split(' ').nth(1)?.parse().ok()?, answer))
+    Some((head.split(' ').nth(1)?.parse().ok()?, response))
 }
 
 /// The status with which a member answers a request; 0 if it does not answer.
@@ -55,13 +60,11 @@ pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &st
         .map_or(0, |(status, _)| status))
 }
 
-/// The whole answer to a request with these `headers`, each with its line end. A `form` makes it a POST.
+/// Sends a request and returns the raw response. Each of `headers` must have its line end. The
+/// request is a POST if `form` is not empty.
+// RENAME: send_raw_request
 pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String {
-    let (host, path) = url
-        .strip_prefix("https://")
-        .unwrap()
-        .split_once('/')
-        .unwrap();
+    let (host, path) = split_url(url);
     let method = if form.is_empty() { "GET" } else { "POST" };
     let length = form.len();
     let request = format!(
@@ -74,10 +77,10 @@ pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String
             .await
             .unwrap();
         io.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        // A connection that is closed without a TLS farewell is complete too.
-        let _cut = io.read_to_string(&mut answer).await;
-        answer
+        let mut response = String::new();
+        // A response that ends without TLS's `close_notify` is complete too.
+        let _ = io.read_to_string(&mut response).await;
+        response
     })
 }
 
@@ -90,29 +93,29 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-pub(crate) fn own_token(dir: &Path) -> String {
+pub(crate) fn read_admin_token(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("admin-token")).unwrap()
 }
 
 impl Cluster {
     /// The status and body of a member's page; `None` if the member does not answer.
     pub fn page(&self, url: &str) -> Option<(u16, Value)> {
-        self.ask("GET", url)
+        self.request_as_admin("GET", url)
     }
 
-    /// The same for a call of the REST API with an empty message.
+    /// Calls the REST API with an empty message. The result is like that of [`Self::page`].
     pub fn post(&self, url: &str) -> Option<(u16, Value)> {
-        self.ask("POST", url)
+        self.request_as_admin("POST", url)
     }
 
-    fn ask(&self, method: &str, url: &str) -> Option<(u16, Value)> {
+    fn request_as_admin(&self, method: &str, url: &str) -> Option<(u16, Value)> {
         let (dialer, _) = administrator(&self.dir).unwrap();
         block_on(async {
-            let (status, mut answer) =
-                open(&dialer, Some(&own_token(&self.dir)), method, url).await?;
+            let (status, mut response) =
+                open(&dialer, Some(&read_admin_token(&self.dir)), method, url).await?;
             let mut text = String::new();
-            // A connection that is closed without a TLS farewell is complete too.
-            let _cut = answer.read_to_string(&mut text).await;
+            // A response that ends without TLS's `close_notify` is complete too.
+            let _ = response.read_to_string(&mut text).await;
             Some(saw((
                 status,
                 serde_json::from_str(&text).unwrap_or(Value::String(text)),
@@ -130,17 +133,18 @@ impl Cluster {
     }
 }
 
-/// Calls `each` for every line that a member's page sends, until it returns false or the connection ends.
-pub fn follow(dir: &Path, token: Option<&str>, url: &str, mut each: impl FnMut(&str) -> bool) {
+/// Calls `on_line` for every line that a member's page sends, until it returns false or the connection ends.
+// RENAME: follow_lines
+pub fn follow(dir: &Path, token: Option<&str>, url: &str, mut on_line: impl FnMut(&str) -> bool) {
     let (dialer, _) = administrator(dir).unwrap();
-    let token = token.map_or_else(|| own_token(dir), str::to_owned);
+    let token = token.map_or_else(|| read_admin_token(dir), str::to_owned);
     block_on(async {
-        let Some((_, answer)) = open(&dialer, Some(&token), "GET", url).await else {
+        let Some((_, response)) = open(&dialer, Some(&token), "GET", url).await else {
             return;
         };
-        let mut lines = answer.lines();
+        let mut lines = response.lines();
         while let Ok(Some(line)) = lines.next_line().await {
-            if !each(&line) {
+            if !on_line(&line) {
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! Benchmarks: they measure the shipped executable, or say where they cannot. docs/benchmarks.md explains the figures.
+//! The code that several benchmarks share: clusters, a plugin, statistics and the report.
 
 pub mod certificates;
 pub mod client;
@@ -9,29 +9,34 @@ pub mod node;
 pub mod plugin;
 pub mod report;
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kctl_tests::Cluster;
 
-/// A cluster of `kctl dev`, with a real Kong and its Postgres server, or with the stand-in.
-pub fn cluster(members: usize, nodes: usize, real: Option<(&Path, &str)>) -> Cluster {
-    let flags = real.map(|(kong, postgres)| ["--kong", kong.to_str().unwrap(), "--pg", postgres]);
-    let flags: Vec<&str> = flags
-        .into_iter()
-        .flatten()
-        .chain(["--no-restart"])
-        .collect();
+/// A real Kong with its database. Without one, the benchmarks use the stand-in.
+#[derive(Clone, Copy, Debug)]
+pub struct RealKong<'a> {
+    pub executable: &'a Path,
+    pub postgres_url: &'a str,
+}
+
+/// Starts a cluster with `kctl dev`. A process that a benchmark stops is not restarted.
+pub fn start_cluster(members: usize, nodes: usize, real_kong: Option<RealKong<'_>>) -> Cluster {
+    let mut flags = Vec::new();
+    if let Some(kong) = real_kong {
+        flags.extend(["--kong", kong.executable.to_str().unwrap()]);
+        flags.extend(["--pg", kong.postgres_url]);
+    }
+    flags.push("--no-restart");
     Cluster::start_with(members, nodes, &flags)
 }
 
-/// A temporary directory that Kong's workers can read; they run as another user.
-pub fn directory(prefix: &str) -> tempfile::TempDir {
+/// Creates a temporary directory that Kong's workers can read; they run as another user.
+pub fn create_temp_dir(prefix: &str) -> tempfile::TempDir {
     let temp = tempfile::Builder::new().prefix(prefix).tempdir().unwrap();
-    std::fs::set_permissions(
-        temp.path(),
-        std::os::unix::fs::PermissionsExt::from_mode(0o755),
-    )
-    .unwrap();
+    fs::set_permissions(temp.path(), Permissions::from_mode(0o755)).unwrap();
     temp
 }
 

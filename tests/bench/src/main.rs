@@ -1,4 +1,7 @@
 //! Runs the benchmarks. It prints each figure, then all of them as a table, and exits with 1 if a target is missed.
+//!
+//! [`parts`] has the benchmarks, and [`harness`] the code that they share. They measure the shipped
+//! executable, or say where they cannot. docs/benchmarks.md explains the figures.
 
 #![allow(
     clippy::unwrap_used,
@@ -17,7 +20,7 @@ use clap::{Parser, ValueEnum};
 use kctl_tests::cluster::use_kctl_binary;
 
 use crate::harness::report::Report;
-use crate::harness::{commands, machine};
+use crate::harness::{RealKong, commands, machine};
 use crate::parts::{
     agent, configs, dashboard, fanout, local, memory, plan, resolve, rollout, start, throws,
     traffic, unpack, writes,
@@ -100,6 +103,7 @@ fn at_least(least: u64) -> RangedU64ValueParser<usize> {
 }
 
 fn main() -> ExitCode {
+    // To time Kong's commands, a benchmark installs this executable as a wrapper around Kong.
     if let Some(code) = commands::run_if_called_as_kong() {
         std::process::exit(code);
     }
@@ -130,18 +134,19 @@ fn main() -> ExitCode {
     }
 
     print!("\n{machine}\n{report}");
-    if report.is_met() {
+    if report.meets_all_targets() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
+/// Makes the fixtures use the given kctl, or the one beside this program.
 fn choose_kctl(given: Option<&Path>) -> Result<(), String> {
-    let beside = std::env::current_exe()
+    let default_path = std::env::current_exe()
         .map_err(|e| e.to_string())?
         .with_file_name("kctl");
-    let path = given.unwrap_or(&beside);
+    let path = given.unwrap_or(&default_path);
     let path = path
         .canonicalize()
         .map_err(|e| format!("{}: {e}", path.display()))?;
@@ -156,9 +161,16 @@ fn choose_kctl(given: Option<&Path>) -> Result<(), String> {
 }
 
 fn measure(part: Part, args: &Args, report: &mut Report) {
-    let rounds = |default| args.rounds.unwrap_or(default);
+    let rounds_or = |default| args.rounds.unwrap_or(default);
     let kong = args.kong.as_deref();
-    let with_database = kong.zip(args.pg.as_deref());
+    let real_kong = match (kong, args.pg.as_deref()) {
+        (Some(executable), Some(postgres_url)) => Some(RealKong {
+            executable,
+            postgres_url,
+        }),
+        _ => None,
+    };
+
     match part {
         Part::Rollout | Part::Local | Part::Throws | Part::Traffic | Part::Configs
             if kong.is_some() && args.pg.is_none() =>
@@ -166,24 +178,25 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
             report.skip("All figures", "a real Kong needs --pg");
         }
         Part::Memory => memory::run(report),
-        Part::Agent => agent::run(report, kong, rounds(10)),
-        Part::Rollout => rollout::run(report, with_database, rounds(3)),
-        Part::Local => local::run(report, with_database, rounds(3)),
-        Part::Throws => throws::run(report, with_database, rounds(3)),
-        Part::Traffic => traffic::run(report, with_database),
-        Part::Start => start::run(report, kong, rounds(10)),
-        Part::Configs => configs::run(report, with_database, rounds(3)),
-        Part::Resolve => resolve::run(report, rounds(10)),
-        Part::Unpack => unpack::run(report, rounds(20)),
-        Part::Plan => plan::run(report, rounds(20), args.nodes),
-        Part::Writes => writes::run(report, rounds(3), args.seconds, &args.clients),
-        Part::Fanout => args
-            .agents
-            .iter()
-            .for_each(|count| fanout::run(report, rounds(3), *count)),
+        Part::Agent => agent::run(report, kong, rounds_or(10)),
+        Part::Rollout => rollout::run(report, real_kong, rounds_or(3)),
+        Part::Local => local::run(report, real_kong, rounds_or(3)),
+        Part::Throws => throws::run(report, real_kong, rounds_or(3)),
+        Part::Traffic => traffic::run(report, real_kong),
+        Part::Start => start::run(report, kong, rounds_or(10)),
+        Part::Configs => configs::run(report, real_kong, rounds_or(3)),
+        Part::Resolve => resolve::run(report, rounds_or(10)),
+        Part::Unpack => unpack::run(report, rounds_or(20)),
+        Part::Plan => plan::run(report, rounds_or(20), args.nodes),
+        Part::Writes => writes::run(report, rounds_or(3), args.seconds, &args.clients),
+        Part::Fanout => {
+            for count in &args.agents {
+                fanout::run(report, rounds_or(3), *count);
+            }
+        }
         Part::Dashboard => {
             let count = args.agents.iter().copied().max().unwrap_or_default();
-            dashboard::run(report, rounds(10), count, Duration::from_secs(args.keep));
+            dashboard::run(report, rounds_or(10), count, Duration::from_secs(args.keep));
         }
     }
 }

@@ -5,14 +5,14 @@ use std::process::ExitCode;
 
 use kctl_tests::history::{Verdict, check, parse};
 
-fn judge() -> Result<Verdict, String> {
+fn check_file() -> Result<Verdict, String> {
     let path = std::env::args().nth(1).ok_or("usage: history FILE")?;
     let text = std::fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
     check(&parse(&text)?)
 }
 
 fn main() -> ExitCode {
-    match judge() {
+    match check_file() {
         Ok(Verdict::Linearizable(order)) => {
             println!("linearizable: found an order of {} calls", order.len());
             ExitCode::SUCCESS

@@ -1,8 +1,12 @@
-//! A plugin server for the stand-in. Its plugin answers 401 unless the header `x-key` has the configured key.
+//! A plugin server for the stand-in. Its plugin answers 401 unless the header `x-key` has the
+//! configured key.
 //!
-//! It has the command line of a plugin that is built with go-pdk, and like that it takes over its socket from any other server.
-//! The plugin is `go-auth` 1.0.0. A copy whose last line is `VERSION MODE` has that version and the name of its file; see
-//! [`kctl_tests::go::Mode`].
+//! It has the command line of a plugin that is built with go-pdk: `-dump` describes the plugin, and
+//! `-kong-prefix DIRECTORY` serves it on a socket in that directory.
+//!
+//! By default the plugin is `go-auth` 1.0.0. To get another one without compiling, a test copies
+//! this executable and appends the line `VERSION MODE`. The name of the copy is then the plugin's
+//! name. [`kctl_tests::go::Mode`] lists the modes.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -13,39 +17,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::{Value, json};
 
+/// How many bytes at the end of the executable are searched for the appended line.
+const TAIL_BYTES: usize = 64;
+
 static REQUESTS: AtomicU64 = AtomicU64::new(0);
 
 fn main() -> io::Result<()> {
-    let (name, version, mode) = identity()?;
+    let Identity {
+        name,
+        version,
+        mode,
+    } = read_identity()?;
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["-dump"] if mode == "rootless" && rustix::process::geteuid().is_root() => {
             Err(io::Error::other("run as root"))
         }
-        ["-dump"] => {
-            let config = json!({"type": "record", "fields": [{"key": {"type": "string"}}]});
-            let schema = json!({"name": name, "fields": [{"config": config}]});
-            let plugin = json!({"Name": name, "Version": version, "Priority": 2000, "Phases": ["access"], "Schema": schema});
-            writeln!(
-                io::stdout(),
-                "{}",
-                json!({"Protocol": "ProtoBuf:1", "Plugins": [plugin]})
-            )
-        }
+        ["-dump"] => print_description(&name, &version),
         ["-kong-prefix", _] if mode == "nostart" => Err(io::Error::other("cannot start")),
         ["-kong-prefix", directory] => {
             let socket = Path::new(directory).join(format!("{name}.socket"));
-            let _absent = std::fs::remove_file(&socket);
-            let panics_every = [("panic", 1), ("panic-some", 50)]
-                .into_iter()
-                .find(|(name, _)| *name == mode);
-            for stream in UnixListener::bind(socket)?.incoming() {
-                // A check of the socket sends nothing.
-                std::thread::spawn(move || {
-                    answer(&stream?, panics_every.map(|(_, requests)| requests))
-                });
-            }
-            Ok(())
+            serve(&socket, &mode)
         }
         _ => Err(io::Error::other(
             "usage: plugin-server -dump | -kong-prefix DIRECTORY",
@@ -53,31 +45,68 @@ fn main() -> io::Result<()> {
     }
 }
 
-/// The plugin's name, version and mode.
-fn identity() -> io::Result<(String, String, String)> {
-    let file = File::open("/proc/self/exe")?;
-    let mut tail = [0; 64];
-    file.read_exact_at(&mut tail, file.metadata()?.len() - 64)?;
-    let tail = String::from_utf8_lossy(&tail);
-
-    Ok(
-        match tail
-            .strip_suffix('\n')
-            .and_then(|tail| tail.rsplit('\n').next()?.split_once(' '))
-        {
-            Some((version, mode)) => {
-                let name = std::env::current_exe()?
-                    .file_name()
-                    .unwrap_or_default()
-                    .display()
-                    .to_string();
-                (name, version.into(), mode.into())
-            }
-            None => ("go-auth".into(), "1.0.0".into(), String::new()),
-        },
-    )
+fn print_description(name: &str, version: &str) -> io::Result<()> {
+    let config = json!({"type": "record", "fields": [{"key": {"type": "string"}}]});
+    let plugin = json!({
+        "Name": name,
+        "Version": version,
+        "Priority": 2000,
+        "Phases": ["access"],
+        "Schema": {"name": name, "fields": [{"config": config}]},
+    });
+    let description = json!({"Protocol": "ProtoBuf:1", "Plugins": [plugin]});
+    writeln!(io::stdout(), "{description}")
 }
 
+fn serve(socket: &Path, mode: &str) -> io::Result<()> {
+    // Like go-pdk, take over the socket from any other server.
+    let _ = std::fs::remove_file(socket);
+    let panics_every = match mode {
+        "panic" => Some(1),
+        "panic-some" => Some(50),
+        _ => None,
+    };
+    for stream in UnixListener::bind(socket)?.incoming() {
+        // Errors are ignored, because a check of the socket connects and sends nothing.
+        std::thread::spawn(move || answer(&stream?, panics_every));
+    }
+    Ok(())
+}
+
+/// The plugin that this copy of the executable imitates.
+struct Identity {
+    name: String,
+    version: String,
+    mode: String,
+}
+
+fn read_identity() -> io::Result<Identity> {
+    let file = File::open("/proc/self/exe")?;
+    let mut tail = [0; TAIL_BYTES];
+    file.read_exact_at(&mut tail, file.metadata()?.len() - TAIL_BYTES as u64)?;
+    let tail = String::from_utf8_lossy(&tail);
+
+    let last_line = tail
+        .strip_suffix('\n')
+        .and_then(|tail| tail.rsplit('\n').next());
+    let Some((version, mode)) = last_line.and_then(|line| line.split_once(' ')) else {
+        return Ok(Identity {
+            name: "go-auth".into(),
+            version: "1.0.0".into(),
+            mode: String::new(),
+        });
+    };
+
+    let executable = std::env::current_exe()?;
+    let name = executable.file_name().unwrap_or_default();
+    Ok(Identity {
+        name: name.display().to_string(),
+        version: version.into(),
+        mode: mode.into(),
+    })
+}
+
+/// Answers one request: with an empty line to let it pass, or with a status code.
 fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> {
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
@@ -85,11 +114,12 @@ fn answer(mut stream: &UnixStream, panics_every: Option<u64>) -> io::Result<()> 
 
     let number = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
     if panics_every.is_some_and(|requests| number.is_multiple_of(requests)) {
+        // The output and exit code of a panic in Go.
         eprintln!(
             "panic: the plugin fails\n\ngoroutine 7 [running]:\nmain.Config.Access()\n\t/src/main.go:41 +0x2b4"
         );
         std::process::exit(2);
     }
-    let passes = request["headers"]["x-key"] == request["config"]["key"];
-    writeln!(stream, "{}", if passes { "" } else { "401" })
+    let has_key = request["headers"]["x-key"] == request["config"]["key"];
+    writeln!(stream, "{}", if has_key { "" } else { "401" })
 }

@@ -1,4 +1,8 @@
-//! Agents without a node: each has the real agent's session, and reports every requested change as done and verified.
+//! Simulated agents without a Kong, so that thousands fit into one process.
+//!
+//! Each runs the real agent's [`Session`] against real members. It answers every spec at once with
+//! a status in which the change is done and verified. An [`ExpectedRelease`] records how fast a
+//! release reaches them all.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +19,8 @@ use kctl_node_agent::session::{Downloads, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{
-    Failure, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus, Shipped, Stage, StepWord,
+    Failure, KongFacts, KongState, NodeSpec, NodeStatus, PluginSpec, PluginStatus, Shipped, Stage,
+    StepWord,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -24,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use super::members::Members as Cluster;
 use crate::resources::raise_open_files;
 
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Open files of a process besides one connection for each agent.
 const OTHER_FILES: u64 = 500;
 /// How long to wait for all agents before the run ends as broken.
@@ -32,9 +37,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// As many names of modules as Kong 3.9 has. Each agent sends them once in a session.
 static SHIPPED: LazyLock<Arc<Shipped>> = LazyLock::new(|| {
-    let made_up = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
+    let fake_modules = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
     // The linter looks for this one, which the plugins of tests require.
-    let modules = made_up
+    let modules = fake_modules
         .chain(["kong.db.schema.typedefs".to_owned()])
         .collect();
     Arc::new(Shipped {
@@ -48,68 +53,98 @@ pub fn node_name(number: usize) -> String {
 }
 
 /// The status of a node on which everything in the spec is done and verified.
-pub fn answers(spec: &NodeSpec) -> BTreeMap<PluginName, PluginStatus> {
-    let answer = |(name, plugin): (&PluginName, &kctl_shared::spec::PluginSpec)| {
-        let (stage, word) = match (&plugin.enabled, plugin.staged.is_empty()) {
-            (Some(_), _) => (Stage::Enabled, StepWord::Healthy),
-            (None, false) => (Stage::Installed, StepWord::Staged),
-            (None, true) => (Stage::Absent, StepWord::Absent),
-        };
-        let status = PluginStatus {
-            grant: plugin.grant,
-            stage,
-            word,
-            loaded: plugin.enabled.clone(),
-            staged: plugin.staged.clone(),
-            preflighted: plugin.preflight.clone(),
-            ..PluginStatus::default()
-        };
-        (name.clone(), status)
+pub fn verified_statuses(spec: &NodeSpec) -> BTreeMap<PluginName, PluginStatus> {
+    spec.plugins
+        .iter()
+        .map(|(name, plugin)| (name.clone(), verified_status(plugin)))
+        .collect()
+}
+
+fn verified_status(plugin: &PluginSpec) -> PluginStatus {
+    let (stage, word) = match (&plugin.enabled, plugin.staged.is_empty()) {
+        (Some(_), _) => (Stage::Enabled, StepWord::Healthy),
+        (None, false) => (Stage::Installed, StepWord::Staged),
+        (None, true) => (Stage::Absent, StepWord::Absent),
     };
-    spec.plugins.iter().map(answer).collect()
+    PluginStatus {
+        grant: plugin.grant,
+        stage,
+        word,
+        loaded: plugin.enabled.clone(),
+        staged: plugin.staged.clone(),
+        preflighted: plugin.preflight.clone(),
+        ..PluginStatus::default()
+    }
+}
+
+/// Whether the agents download the artifact of a release before they acknowledge it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Download {
+    Skip,
+    Fetch,
+}
+
+/// The agents' reports that they have a release.
+#[derive(Debug, Default)]
+struct Acknowledgements {
+    count: usize,
+    latest_at: Option<Instant>,
 }
 
 /// A release that is about to be announced, and the agents' answers.
 #[derive(Debug)]
 pub struct ExpectedRelease {
     digest: Digest,
-    fetching: bool,
-    /// How many agents have reported that they have it, and the time of the latest report.
-    answered: Mutex<(usize, Option<Instant>)>,
+    download: Download,
+    acknowledgements: Mutex<Acknowledgements>,
     /// When the first agent was told to take the next step, which starts once all agents have the release.
-    passed: Mutex<Option<Instant>>,
+    barrier_passed_at: Mutex<Option<Instant>>,
 }
 
 impl ExpectedRelease {
-    fn answered(&self) {
-        let mut answered = self.answered.lock().unwrap();
-        *answered = (answered.0 + 1, Some(Instant::now()));
+    fn acknowledge(&self) {
+        let mut acknowledgements = self.acknowledgements.lock().unwrap();
+        acknowledgements.count += 1;
+        acknowledgements.latest_at = Some(Instant::now());
     }
 
-    fn passes(&self, spec: &NodeSpec) {
-        let asks = spec.plugins.values().any(|p| {
-            p.preflight
-                .as_ref()
-                .is_some_and(|r| r.digest == self.digest)
-        });
-        if asks {
-            self.passed.lock().unwrap().get_or_insert_with(Instant::now);
+    fn is_staged_in(&self, spec: &NodeSpec) -> bool {
+        spec.plugins
+            .values()
+            .flat_map(|plugin| &plugin.staged)
+            .any(|release| release.digest == self.digest)
+    }
+
+    /// Records the time of the first spec that asks for the next step, the release's preflight.
+    fn record_barrier(&self, spec: &NodeSpec) {
+        let asks_for_preflight = spec
+            .plugins
+            .values()
+            .filter_map(|plugin| plugin.preflight.as_ref())
+            .any(|release| release.digest == self.digest);
+        if asks_for_preflight {
+            self.barrier_passed_at
+                .lock()
+                .unwrap()
+                .get_or_insert_with(Instant::now);
         }
     }
 
-    /// When the last of `count` agents answered.
-    pub async fn acknowledged(&self, count: usize) -> Instant {
-        let all = || {
-            Some(*self.answered.lock().unwrap())
-                .filter(|(n, _)| *n >= count)
-                .and_then(|(_, at)| at)
-        };
-        poll(all).await
+    /// Waits until `count` agents have acknowledged the release, and returns when the last one did.
+    pub async fn wait_for_acknowledgements(&self, count: usize) -> Instant {
+        poll(|| {
+            let acknowledgements = self.acknowledgements.lock().unwrap();
+            if acknowledgements.count < count {
+                return None;
+            }
+            acknowledgements.latest_at
+        })
+        .await
     }
 
-    /// When the control plane had all answers and began the next step.
-    pub async fn passed(&self) -> Instant {
-        poll(|| *self.passed.lock().unwrap()).await
+    /// Waits until the leader has all acknowledgements, and returns when it began the next step.
+    pub async fn wait_for_barrier(&self) -> Instant {
+        poll(|| *self.barrier_passed_at.lock().unwrap()).await
     }
 }
 
@@ -123,7 +158,7 @@ async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
             start.elapsed() < TIMEOUT,
             "waited in vain for all agents; on an overloaded machine the leader may change"
         );
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -131,7 +166,7 @@ async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
 struct Shared {
     expected: watch::Sender<Option<Arc<ExpectedRelease>>>,
     /// The member that each agent is connected to; empty between sessions.
-    homes: Mutex<Vec<String>>,
+    member_urls: Mutex<Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -145,15 +180,15 @@ pub struct Agents {
 impl Agents {
     /// Starts agents, which begin to connect. `lua` is a place for files, but they never write any.
     pub fn start(count: usize, members: &Cluster, lua: &Path) -> Self {
-        let open = raise_open_files();
+        let open_files_limit = raise_open_files();
         assert!(
-            open > count as u64 + OTHER_FILES,
-            "{count} agents need more than {open} open files: ulimit -Hn"
+            open_files_limit > count as u64 + OTHER_FILES,
+            "{count} agents need more than {open_files_limit} open files: ulimit -Hn"
         );
 
         let packages = Packages::open(lua, None).unwrap();
         let shared = Arc::new(Shared {
-            homes: Mutex::new(vec![String::new(); count]),
+            member_urls: Mutex::new(vec![String::new(); count]),
             ..Shared::default()
         });
         let mut tasks = JoinSet::new();
@@ -179,20 +214,17 @@ impl Agents {
     }
 
     /// Waits until each agent has a session. An agent that found the leader too busy has it through a follower.
-    pub async fn are_connected(&self) {
+    pub async fn wait_until_connected(&self) {
         self.are_with(|_| true).await;
     }
 
-    /// Waits until each agent is connected to a member for which `right` is true.
-    pub async fn are_with(&self, right: impl Fn(&String) -> bool) {
-        let all = |home: &String| !home.is_empty() && right(home);
+    /// Waits until each agent is connected to a member for which `is_wanted` is true.
+    // RENAME: wait_until_connected_to
+    pub async fn are_with(&self, is_wanted: impl Fn(&String) -> bool) {
         poll(|| {
-            self.shared
-                .homes
-                .lock()
-                .unwrap()
-                .iter()
-                .all(all)
+            let urls = self.shared.member_urls.lock().unwrap();
+            urls.iter()
+                .all(|url| !url.is_empty() && is_wanted(url))
                 .then_some(())
         })
         .await;
@@ -203,12 +235,13 @@ impl Agents {
         self.statuses[number].send_modify(|status| status.conditions = vec![condition]);
     }
 
-    pub fn expect(&self, digest: &Digest, fetching: bool) -> Arc<ExpectedRelease> {
+    /// Starts to record the progress of a release. Call it before the install.
+    pub fn expect_release(&self, digest: &Digest, download: Download) -> Arc<ExpectedRelease> {
         let expected = ExpectedRelease {
             digest: *digest,
-            fetching,
-            answered: Mutex::default(),
-            passed: Mutex::default(),
+            download,
+            acknowledgements: Mutex::default(),
+            barrier_passed_at: Mutex::default(),
         };
         let expected = Arc::new(expected);
         self.shared.expected.send_replace(Some(expected.clone()));
@@ -221,6 +254,7 @@ impl Agents {
     }
 }
 
+/// The simulated half of an agent: the other ends of its session's channels.
 struct Agent {
     number: usize,
     specs: mpsc::Receiver<NodeSpec>,
@@ -246,14 +280,16 @@ impl Agent {
             .unwrap_or_default();
         let certificates = Certificates::given(node.parse().unwrap(), material).unwrap();
         let dialer = dialer(Arc::new(Tcp), false).with_keys(certificates.keys());
-        let (specs, incoming) = mpsc::channel(4);
-        let (accepted, accepts) = watch::channel(None);
-        let (status, says) = watch::channel(NodeStatus {
-            kong: kong(),
+
+        let (specs, spec_receiver) = mpsc::channel(4);
+        let (accepted, accepted_receiver) = watch::channel(None);
+        let (status, status_receiver) = watch::channel(NodeStatus {
+            kong: ready_kong(),
             shipped: SHIPPED.clone(),
             ..NodeStatus::default()
         });
-        let (current, at) = watch::channel(CurrentMember::default());
+        let (current, current_receiver) = watch::channel(CurrentMember::default());
+
         let session = Session {
             identity: Identity {
                 node,
@@ -268,8 +304,8 @@ impl Agent {
             certificates,
             dialer: dialer.clone(),
             specs,
-            accepted: accepts,
-            status: says,
+            accepted: accepted_receiver,
+            status: status_receiver,
             lease: watch::Sender::new(None),
             current,
             rejection: watch::Sender::new(None),
@@ -280,16 +316,16 @@ impl Agent {
         tasks.spawn(session.run(shutdown));
         Self {
             number,
-            specs: incoming,
+            specs: spec_receiver,
             accepted,
             status,
-            current: at,
+            current: current_receiver,
             dialer,
         }
     }
 
     async fn run(mut self, shared: Arc<Shared>) {
-        let mut had = None;
+        let mut last_acknowledged = None;
         loop {
             // Both are cancel-safe.
             tokio::select! {
@@ -298,39 +334,54 @@ impl Agent {
                         return;
                     }
                     let CurrentMember { grpc, channel } = self.current.borrow_and_update().clone();
-                    shared.homes.lock().unwrap()[self.number] = channel.map(|_| grpc).unwrap_or_default();
+                    shared.member_urls.lock().unwrap()[self.number] = channel.map(|_| grpc).unwrap_or_default();
                 }
                 spec = self.specs.recv() => {
                     let Some(spec) = spec else { return };
                     let expected = shared.expected.borrow().clone();
-                    self.take(spec, expected, &mut had).await;
+                    self.handle_spec(spec, expected, &mut last_acknowledged).await;
                 }
             }
         }
     }
 
-    async fn take(
+    /// Reports the spec as done. `last_acknowledged` keeps the agent from acknowledging a release twice.
+    async fn handle_spec(
         &self,
         spec: NodeSpec,
         expected: Option<Arc<ExpectedRelease>>,
-        had: &mut Option<Digest>,
+        last_acknowledged: &mut Option<Digest>,
     ) {
-        let asked = expected.filter(|e| {
-            e.passes(&spec);
-            spec.plugins
-                .values()
-                .any(|p| p.staged.iter().any(|r| r.digest == e.digest))
-        });
-        let new = asked.filter(|e| *had != Some(e.digest));
-        if let Some(new) = new.as_ref().filter(|e| e.fetching) {
-            let source = Downloads {
-                current: self.current.clone(),
-                dialer: self.dialer.clone(),
-            };
-            while let Err(fault) = source.fetch(&new.digest, &std::env::temp_dir()).await {
-                eprintln!("{fault}");
-            }
+        if let Some(release) = &expected {
+            release.record_barrier(&spec);
         }
+        let new_release = expected.filter(|release| {
+            release.is_staged_in(&spec) && *last_acknowledged != Some(release.digest)
+        });
+        if let Some(release) = &new_release
+            && release.download == Download::Fetch
+        {
+            self.download(&release.digest).await;
+        }
+
+        self.report_done(spec);
+        if let Some(release) = new_release {
+            *last_acknowledged = Some(release.digest);
+            release.acknowledge();
+        }
+    }
+
+    async fn download(&self, digest: &Digest) {
+        let source = Downloads {
+            current: self.current.clone(),
+            dialer: self.dialer.clone(),
+        };
+        while let Err(fault) = source.fetch(digest, &std::env::temp_dir()).await {
+            eprintln!("{fault}");
+        }
+    }
+
+    fn report_done(&self, spec: NodeSpec) {
         let plugins: Vec<&str> = ["bundled"]
             .into_iter()
             .chain(spec.plugins.keys().map(PluginName::as_str))
@@ -341,23 +392,19 @@ impl Agent {
             kong: KongFacts {
                 plugins: plugins.join(","),
                 plugins_origin: "/etc/kong/kong.conf".into(),
-                ..kong()
+                ..ready_kong()
             },
-            plugins: answers(&spec).into(),
+            plugins: verified_statuses(&spec).into(),
             shipped: SHIPPED.clone(),
             ..NodeStatus::default()
         };
         self.accepted.send_replace(Some(spec));
         self.status.send_replace(status);
-        if let Some(new) = new {
-            *had = Some(new.digest);
-            new.answered();
-        }
     }
 }
 
 /// A running, ready Kong.
-pub fn kong() -> KongFacts {
+pub fn ready_kong() -> KongFacts {
     KongFacts {
         version: "3.9.1".into(),
         state: KongState::Running,

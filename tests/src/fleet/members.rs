@@ -1,4 +1,5 @@
-//! Three members, each in a process of its own, as in production.
+//! Three members, each in a process of its own, as in production. They have no nodes, unlike those
+//! of `kctl dev`. The methods identify a member by its gRPC URL.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::cluster::kctl_binary;
-use crate::members::{self};
+use crate::members;
 use crate::resources::{ChildGuard, raise_open_files};
 use crate::wait::until_async;
 use crate::web;
@@ -29,14 +30,14 @@ pub const TIMEOUTS: Timeouts = Timeouts {
 
 pub type Connection = InterceptedService<Channel, Bearer>;
 
-fn free() -> Addresses {
+fn reserve_addresses() -> Addresses {
     members::Members::free_addresses(3).try_into().unwrap()
 }
 
 #[derive(Debug)]
 struct Member {
     process: ChildGuard,
-    page: String,
+    http_url: String,
 }
 
 /// Where a member listens: gRPC, HTTP, Raft.
@@ -62,13 +63,13 @@ impl Members {
             access,
             running: BTreeMap::new(),
         };
-        let addresses: Vec<Addresses> = (0..MEMBERS).map(|_| free()).collect();
-        let founders: String = (1..)
+        let addresses: Vec<Addresses> = (0..MEMBERS).map(|_| reserve_addresses()).collect();
+        let member_entries: String = (1..)
             .zip(&addresses)
-            .map(|(id, a)| members.entry(id, a))
+            .map(|(id, member_addresses)| members.member_entry(id, member_addresses))
             .collect();
-        for (id, a) in (1..).zip(&addresses) {
-            members.run(id, a, &founders, "");
+        for (id, member_addresses) in (1..).zip(&addresses) {
+            members.start_member(id, member_addresses, &member_entries, "");
         }
         members
     }
@@ -82,15 +83,16 @@ impl Members {
         format!("{scheme}://{address}")
     }
 
-    fn entry(&self, id: usize, addresses: &Addresses) -> String {
+    /// A member's line in the table `[members]` of a configuration.
+    fn member_entry(&self, id: usize, addresses: &Addresses) -> String {
         let [grpc, http, raft] = addresses.each_ref().map(|address| self.url(address));
         format!("{id} = {{ grpc = {grpc:?}, http = {http:?}, raft = {raft:?} }}\n")
     }
 
     /// A connection as the administrator, who needs no credentials without encryption.
     pub async fn connect(&self, url: &str) -> Option<Connection> {
-        self.connect_as(url, administrator(&self.dir).unwrap().1)
-            .await
+        let (_, token) = administrator(&self.dir).unwrap();
+        self.connect_as(url, token).await
     }
 
     pub async fn connect_as(&self, url: &str, token: Bearer) -> Option<Connection> {
@@ -104,16 +106,21 @@ impl Members {
     /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
     pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
         let (dialer, _) = administrator(&self.dir).unwrap();
-        let page = format!("{}{path}", self.running[url].page);
-        let (status, body) = web::open(&dialer, Some(&web::own_token(&self.dir)), "GET", &page)
-            .await
-            .unwrap();
-        assert_eq!(status, 200, "{page}");
+        let http_url = format!("{}{path}", self.running[url].http_url);
+        let (status, body) = web::open(
+            &dialer,
+            Some(&web::read_admin_token(&self.dir)),
+            "GET",
+            &http_url,
+        )
+        .await
+        .unwrap();
+        assert_eq!(status, 200, "{http_url}");
         body
     }
 
     /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
-    pub fn how_to_log_in(&self, url: &str) -> String {
+    pub fn prepare_login(&self, url: &str) -> String {
         let config = self.dir.join("kctl.toml");
         let credentials = self.access.as_ref().unwrap().context_toml();
         let context = format!(
@@ -125,18 +132,19 @@ impl Members {
             "  KCTL_CONFIG={} {} dashboard\n  or open {} and log in with the token in {}",
             config.display(),
             kctl_binary().display(),
-            self.running[url].page,
+            self.running[url].http_url,
             self.dir.join("admin-token").display()
         )
     }
 
     /// Starts another member, which joins the cluster, and waits until it votes.
     pub async fn join(&mut self, id: usize) {
-        let addresses = free();
-        let join = format!("join = {:?}\n", self.urls());
+        let addresses = reserve_addresses();
+        let join_setting = format!("join = {:?}\n", self.urls());
         let leader = self.leader().await;
-        let founder = self.entry(id, &addresses);
-        self.run(id, &addresses, &founder, &join);
+        let own_entry = self.member_entry(id, &addresses);
+        self.start_member(id, &addresses, &own_entry, &join_setting);
+
         until_async("the member to vote", || async {
             let mut client = ClusterServiceClient::new(self.connect(&leader).await?);
             let view = client.cluster(ClusterRequest {}).await.ok()?.into_inner();
@@ -148,7 +156,13 @@ impl Members {
         .await;
     }
 
-    fn run(&mut self, id: usize, [grpc, http, raft]: &Addresses, founders: &str, join: &str) {
+    fn start_member(
+        &mut self,
+        id: usize,
+        [grpc, http, raft]: &Addresses,
+        member_entries: &str,
+        join_setting: &str,
+    ) {
         let config = self.dir.join(format!("{id}.toml"));
         let data = self.dir.join(id.to_string());
         let listen = format!("grpc = {grpc:?}\nhttp = {http:?}\nraft = {raft:?}\n");
@@ -158,9 +172,10 @@ impl Members {
             .map(Access::member_toml)
             .unwrap_or_default();
         let text = format!(
-            "id = {id}\ndata_dir = {data:?}\n{join}\n[listen]\n{listen}\n[members]\n{founders}{tls}"
+            "id = {id}\ndata_dir = {data:?}\n{join_setting}\n[listen]\n{listen}\n[members]\n{member_entries}{tls}"
         );
         fs::write(&config, text).unwrap();
+
         let log = File::create(self.dir.join(format!("{id}.log"))).unwrap();
         let mut command = Command::new(kctl_binary());
         let process = ChildGuard::start(
@@ -169,16 +184,17 @@ impl Members {
                 .arg(config)
                 .stderr(log),
         );
-        let page = self.url(http);
+        let http_url = self.url(http);
         let url = self.url(grpc);
-        self.running.insert(url, Member { process, page });
+        self.running.insert(url, Member { process, http_url });
     }
 
     /// Each member's HTTP URL, where it shows the cluster.
+    // RENAME: http_urls
     pub fn pages(&self) -> Vec<String> {
         self.running
             .values()
-            .map(|member| member.page.clone())
+            .map(|member| member.http_url.clone())
             .collect()
     }
 
@@ -186,10 +202,12 @@ impl Members {
         self.running.keys().cloned().collect()
     }
 
+    // RENAME: process
     pub fn get(&self, url: &str) -> &ChildGuard {
         &self.running[url].process
     }
 
+    // RENAME: process_mut
     pub fn get_mut(&mut self, url: &str) -> &mut ChildGuard {
         &mut self.running.get_mut(url).unwrap().process
     }

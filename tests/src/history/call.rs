@@ -57,14 +57,14 @@ impl Call {
                 facts: NodeFacts::default(),
             }),
             Self::Release { plugin } => Some(Command::RegisterRelease {
-                release: release(plugin),
+                release: build_release(plugin),
             }),
             Self::Start {
                 operation,
                 plugin,
                 request,
             } => {
-                let operation = Box::new(start(operation, plugin, request));
+                let operation = Box::new(build_install(operation, plugin, request));
                 Some(Command::StartOperation { operation })
             }
             Self::Propose(command) => Some((**command).clone()),
@@ -72,7 +72,8 @@ impl Call {
         }
     }
 
-    /// The result of a read.
+    /// Answers a read from `state`. For other calls the result is null.
+    // RENAME: read_from
     pub fn find(&self, state: &ClusterState) -> CallResult {
         match self {
             Self::Read { node } => json!(state.nodes.get(node).map(|n| n.boot)),
@@ -93,20 +94,21 @@ impl Call {
             return self.find(state);
         };
         // Clients do not see the position in the log, so any will do.
-        let at = LogStamp {
+        let stamp = LogStamp {
             index: 1,
             offset: 0,
             proposed_at: Timestamp(1),
         };
-        let told = told(&apply(state, at, command));
+        let result = told(&apply(state, stamp, command));
         // The audit log depends on the order of the calls. Without it, states that are otherwise equal compare as
         // equal.
         state.audit = Audit::default();
-        told
+        result
     }
 }
 
 /// The result of a proposal, as a client sees it.
+// RENAME: to_call_result
 pub fn told<T>(outcome: &Result<T, Fault>) -> CallResult {
     match outcome {
         Ok(_) => json!("accepted"),
@@ -114,7 +116,7 @@ pub fn told<T>(outcome: &Result<T, Fault>) -> CallResult {
     }
 }
 
-fn release(plugin: &PluginName) -> Release {
+fn build_release(plugin: &PluginName) -> Release {
     Release {
         plugin: plugin.clone(),
         version: "1.0.0".into(),
@@ -131,7 +133,7 @@ fn release(plugin: &PluginName) -> Release {
 }
 
 /// An install without nodes.
-fn start(id: &str, plugin: &PluginName, request: &str) -> Operation {
+fn build_install(id: &str, plugin: &PluginName, request: &str) -> Operation {
     let operation = json!({
         "id": id, "kind": "Install", "plugin": plugin, "group": group(), "target": "AllNodes",
         "release": digest(plugin), "version": "1.0.0", "previous_version": "", "previous": null,

@@ -1,5 +1,11 @@
 //! Searches for a sequential order of the calls that gives the observed results: Wing and Gong's algorithm, with Lowe's
 //! cache of visited states.
+//!
+//! 1. Pair the begin of each call with its end, which gives a [`Span`].
+//! 2. Search depth first. Append a call that can come next, run it on a copy of the state, and go
+//!    back if its result differs from the one that the client saw.
+//! 3. Succeed once the order has every call with a result. A call without one may or may not have
+//!    taken effect, so the order may leave it out.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -20,34 +26,64 @@ pub enum Verdict {
     },
 }
 
+/// A call with the lines (from 0) of its begin and its end.
 #[derive(Debug)]
 struct Span {
     call: Call,
     begin: usize,
-    /// Line of the end, and the result; `None` if it is unknown whether the call took effect.
-    end: Option<(usize, CallResult)>,
+    /// `None` if it is unknown whether the call took effect.
+    end: Option<End>,
 }
 
+#[derive(Debug)]
+struct End {
+    line: usize,
+    result: CallResult,
+}
+
+impl Span {
+    fn has_result(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// A call without an end can take effect at any later time.
+    fn end_line(&self) -> usize {
+        self.end.as_ref().map_or(usize::MAX, |end| end.line)
+    }
+
+    /// Whether `result` agrees with what the client saw.
+    fn allows(&self, result: &CallResult) -> bool {
+        self.end.as_ref().is_none_or(|end| end.result == *result)
+    }
+
+    /// A read without a result constrains nothing.
+    fn affects_order(&self) -> bool {
+        self.has_result() || self.call.command().is_some()
+    }
+}
+
+/// Decides whether the history is linearizable.
+///
 /// # Errors
 /// If no clients can have produced the history: an end without a begin, or two calls of a process at once.
 pub fn check(history: &[Event]) -> Result<Verdict, String> {
-    let spans = spans(history)?;
+    let spans = pair_events(history)?;
     let mut search = Search {
         spans: &spans,
-        tried: HashSet::new(),
+        visited: HashSet::new(),
         longest: Vec::new(),
     };
-    let found = search.run();
-    let lines = |order: &[usize]| order.iter().map(|n| spans[*n].begin + 1).collect();
-    if let Some(order) = found {
+    let lines = |order: &[usize]| order.iter().map(|index| spans[*index].begin + 1).collect();
+    if let Some(order) = search.run() {
         return Ok(Verdict::Linearizable(lines(&order)));
     }
+
     let longest = std::mem::take(&mut search.longest);
-    let done: HashSet<_> = longest.iter().copied().collect();
+    let ordered_calls: HashSet<_> = longest.iter().copied().collect();
     let stuck: Vec<_> = search
-        .next(&done)
+        .candidates(&ordered_calls)
         .into_iter()
-        .filter(|n| spans[*n].end.is_some())
+        .filter(|index| spans[*index].has_result())
         .collect();
     Ok(Verdict::NotLinearizable {
         longest: lines(&longest),
@@ -55,16 +91,19 @@ pub fn check(history: &[Event]) -> Result<Verdict, String> {
     })
 }
 
-fn spans(history: &[Event]) -> Result<Vec<Span>, String> {
+fn pair_events(history: &[Event]) -> Result<Vec<Span>, String> {
     let mut spans: Vec<Option<Span>> = Vec::new();
-    let mut open: BTreeMap<u64, usize> = BTreeMap::new();
-    let mut unknown = HashSet::new();
+    // For each process with a call in progress, the index of that call's span.
+    let mut open_calls: BTreeMap<u64, usize> = BTreeMap::new();
+    // After a call with an unknown result, a process must make no further call.
+    let mut retired_processes = HashSet::new();
     for (line, event) in history.iter().enumerate() {
-        let wrong = |what: &str| format!("line {}: process {} {what}", line + 1, event.process);
+        let error = |what: &str| format!("line {}: process {} {what}", line + 1, event.process);
         if let Kind::Invoke { call } = &event.kind {
-            if unknown.contains(&event.process) || open.insert(event.process, spans.len()).is_some()
+            if retired_processes.contains(&event.process)
+                || open_calls.insert(event.process, spans.len()).is_some()
             {
-                return Err(wrong("has a call already"));
+                return Err(error("has a call already"));
             }
             spans.push(Some(Span {
                 call: call.clone(),
@@ -73,30 +112,36 @@ fn spans(history: &[Event]) -> Result<Vec<Span>, String> {
             }));
             continue;
         }
-        let at = open
+        let index = open_calls
             .remove(&event.process)
-            .ok_or_else(|| wrong("has no call"))?;
+            .ok_or_else(|| error("has no call"))?;
         match &event.kind {
             // A failed call had no effect, so it has no place in the order.
-            Kind::Fail => spans[at] = None,
-            Kind::Info => drop(unknown.insert(event.process)),
+            Kind::Fail => spans[index] = None,
+            Kind::Info => drop(retired_processes.insert(event.process)),
             Kind::Ok { told } => {
-                if let Some(span) = &mut spans[at] {
-                    span.end = Some((line, told.clone()));
+                if let Some(span) = &mut spans[index] {
+                    span.end = Some(End {
+                        line,
+                        result: told.clone(),
+                    });
                 }
             }
             Kind::Invoke { .. } => {}
         }
     }
-    // A read without a result constrains nothing.
-    let says = |s: &Span| s.end.is_some() || s.call.command().is_some();
-    Ok(spans.into_iter().flatten().filter(says).collect())
+    Ok(spans
+        .into_iter()
+        .flatten()
+        .filter(Span::affects_order)
+        .collect())
 }
 
+/// The search identifies a call by its index in `pair_events`.
 struct Search<'a> {
     spans: &'a [Span],
     /// Hashes of the visited combinations of finished calls and resulting state.
-    tried: HashSet<u64>,
+    visited: HashSet<u64>,
     longest: Vec<usize>,
 }
 
@@ -108,93 +153,87 @@ struct SearchFrame {
 }
 
 impl Search<'_> {
+    /// Returns an order that explains all results, if there is one.
     fn run(&mut self) -> Option<Vec<usize>> {
-        let wanted = self.spans.iter().filter(|s| s.end.is_some()).count();
+        let mut unexplained_results = self.spans.iter().filter(|span| span.has_result()).count();
         let mut order = Vec::new();
-        let mut done = HashSet::new();
-        let mut told = 0;
+        let mut ordered_calls = HashSet::new();
         let state = ClusterState::default();
-        let mut places = vec![SearchFrame {
-            hash: hash(&state),
+        let mut stack = vec![SearchFrame {
+            hash: hash_state(&state),
             state,
-            candidates: self.next(&done),
+            candidates: self.candidates(&ordered_calls),
         }];
-        loop {
-            if told == wanted {
-                return Some(order);
-            }
-            let place = places.last_mut()?;
-            let Some(n) = place.candidates.pop() else {
-                places.pop();
-                let back: usize = order.pop()?;
-                done.remove(&back);
-                told -= usize::from(self.spans[back].end.is_some());
+
+        while unexplained_results > 0 {
+            let frame = stack.last_mut()?;
+            let Some(index) = frame.candidates.pop() else {
+                // No call can come next, so take back the last one.
+                stack.pop();
+                let last_call: usize = order.pop()?;
+                ordered_calls.remove(&last_call);
+                unexplained_results += usize::from(self.spans[last_call].has_result());
                 continue;
             };
-            let mut state = place.state.clone();
-            let result = self.spans[n].call.perform(&mut state);
-            if self.spans[n]
-                .end
-                .as_ref()
-                .is_some_and(|(_, told)| *told != result)
-            {
+
+            let span = &self.spans[index];
+            let mut state = frame.state.clone();
+            let result = span.call.perform(&mut state);
+            if !span.allows(&result) {
                 continue;
             }
-            let hash = hash(&state);
+            let hash = hash_state(&state);
             // A call with an unknown result that changes nothing can be left out.
-            if self.spans[n].end.is_none() && hash == place.hash {
+            if !span.has_result() && hash == frame.hash {
                 continue;
             }
-            done.insert(n);
-            if !self.tried.insert(self.fingerprint(&done, hash)) {
-                done.remove(&n);
+            // If another order of the same calls led to this state, all that follows was searched.
+            ordered_calls.insert(index);
+            if !self.visited.insert(self.fingerprint(&ordered_calls, hash)) {
+                ordered_calls.remove(&index);
                 continue;
             }
-            order.push(n);
-            told += usize::from(self.spans[n].end.is_some());
+
+            order.push(index);
+            unexplained_results -= usize::from(span.has_result());
             if order.len() > self.longest.len() {
                 self.longest.clone_from(&order);
             }
-            places.push(SearchFrame {
+            stack.push(SearchFrame {
                 state,
                 hash,
-                candidates: self.next(&done),
+                candidates: self.candidates(&ordered_calls),
             });
         }
+        Some(order)
     }
 
-    /// The calls that can come next: those that began before any unfinished call ended. The likeliest is last.
-    fn next(&self, done: &HashSet<usize>) -> Vec<usize> {
-        let open = || {
-            self.spans
-                .iter()
-                .enumerate()
-                .filter(|(n, _)| !done.contains(n))
-        };
-        let first_end = open()
-            .filter_map(|(_, s)| Some(s.end.as_ref()?.0))
+    /// The calls that can come next: those that began before any remaining call ended. The likeliest
+    /// is last.
+    fn candidates(&self, ordered_calls: &HashSet<usize>) -> Vec<usize> {
+        let remaining_calls = (0..self.spans.len()).filter(|index| !ordered_calls.contains(index));
+        let first_end = remaining_calls
+            .clone()
+            .map(|index| self.spans[index].end_line())
             .min()
             .unwrap_or(usize::MAX);
-        let mut next: Vec<_> = open()
-            .take_while(|(_, s)| s.begin < first_end)
-            .map(|(n, _)| n)
+        let mut candidates: Vec<_> = remaining_calls
+            .take_while(|index| self.spans[*index].begin < first_end)
             .collect();
         // A call that ended early probably took effect early; one without an end probably had no effect.
-        next.sort_by_key(|n| {
-            std::cmp::Reverse(self.spans[*n].end.as_ref().map_or(usize::MAX, |e| e.0))
-        });
-        next
+        candidates.sort_by_key(|index| std::cmp::Reverse(self.spans[*index].end_line()));
+        candidates
     }
 
-    fn fingerprint(&self, done: &HashSet<usize>, state: u64) -> u64 {
+    fn fingerprint(&self, ordered_calls: &HashSet<usize>, state: u64) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (0..self.spans.len()).for_each(|n| done.contains(&n).hash(&mut hasher));
+        (0..self.spans.len()).for_each(|index| ordered_calls.contains(&index).hash(&mut hasher));
         state.hash(&mut hasher);
         hasher.finish()
     }
 }
 
-fn hash(state: &ClusterState) -> u64 {
+fn hash_state(state: &ClusterState) -> u64 {
     let mut hasher = DefaultHasher::new();
     serde_json::to_vec(state).unwrap().hash(&mut hasher);
     hasher.finish()

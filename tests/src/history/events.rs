@@ -29,25 +29,30 @@ pub enum Kind {
         call: Call,
     },
     Ok {
+        /// The result that the client received.
         #[serde(default)]
         told: CallResult,
     },
+    /// The call had no effect.
     Fail,
+    /// It is unknown whether the call took effect.
     Info,
 }
 
+/// Parses a history, and skips empty lines.
+///
 /// # Errors
 /// The number of the line, and what is wrong with it.
 pub fn parse(text: &str) -> Result<Vec<Event>, String> {
-    let lines = text
-        .lines()
+    text.lines()
         .enumerate()
-        .filter(|(_, line)| !line.trim().is_empty());
-    let event = |(n, line): (usize, &str)| {
-        // `Event` has a flattened enum, which serde reads from a `Value` but not from a stream.
-        let value: Value =
-            serde_json::from_str(line).map_err(|e| format!("line {}: {e}", n + 1))?;
-        serde_json::from_value(value).map_err(|e| format!("line {}: {e}", n + 1))
-    };
-    lines.map(event).collect()
+        .filter(|(_, line)| !line.trim().is_empty())
+        .map(|(index, line)| parse_event(line).map_err(|e| format!("line {}: {e}", index + 1)))
+        .collect()
+}
+
+fn parse_event(line: &str) -> serde_json::Result<Event> {
+    // `Event` has a flattened enum, which serde reads from a `Value` but not from a stream.
+    let value: Value = serde_json::from_str(line)?;
+    serde_json::from_value(value)
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use kctl_net::tls::{Authority, Material, new_key};
 use kctl_shared::certificate::Subject;
 
-const VALID: Duration = Duration::from_secs(86_400);
+const VALIDITY: Duration = Duration::from_secs(86_400);
 
-/// A certificate of the kind that members and agents have. `subject` is `member/ID` or `node/ID`.
+/// Issues a certificate like those of members and agents. `subject` is `member/ID` or `node/ID`.
 pub fn issue(authority: &Authority, subject: &str) -> Material {
     let subject: Subject = subject.parse().unwrap();
     let (key, request) = new_key().unwrap();
     let chain = authority
-        .issue(&subject.into(), &request, &["127.0.0.1".into()], VALID)
+        .issue(&subject.into(), &request, &["127.0.0.1".into()], VALIDITY)
         .unwrap();
     Material {
         chain,

@@ -12,7 +12,8 @@ use kctl_shared::proto::v1::{GetOperationRequest, InstallRequest, RolloutPolicy,
 use kctl_tests::fleet::members::Connection;
 
 /// Maximum size of an answer: the view of an operation names every node in every step.
-const MAX_MESSAGE: usize = 64 << 20;
+const MAX_MESSAGE_BYTES: usize = 64 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub struct Client(pub Connection);
@@ -20,16 +21,15 @@ pub struct Client(pub Connection);
 impl Client {
     pub async fn upload(&self, package: &Package) {
         let bytes = Bytes::from(package.to_artifact());
-        let sent = tokio_stream::iter(messages(package, &bytes, ""));
+        let stream = tokio_stream::iter(messages(package, &bytes, ""));
         ArtifactServiceClient::new(self.0.clone())
-            .upload(sent)
+            .upload(stream)
             .await
             .unwrap();
     }
 
     /// Installs on all nodes at once. Returns the operation's id.
     pub async fn install(&mut self, package: &Package) -> String {
-        let all = || "100%".to_owned();
         let request = InstallRequest {
             request_id: uuid::Uuid::new_v4().to_string(),
             plugin: package.plugin.to_string(),
@@ -41,14 +41,14 @@ impl Client {
                 nodes: Vec::new(),
             }),
             policy: Some(RolloutPolicy {
-                waves: vec![all()],
-                max_parallel: all(),
+                waves: vec!["100%".to_owned()],
+                max_parallel: "100%".to_owned(),
                 ..RolloutPolicy::default()
             }),
             ..InstallRequest::default()
         };
         let mut client =
-            PluginServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
+            PluginServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         client
             .install(request)
             .await
@@ -63,9 +63,9 @@ impl Client {
     ///
     /// # Panics
     /// If it fails, is aborted or pauses.
-    pub async fn ended(&self, id: &str) {
-        let mut client =
-            OperationServiceClient::new(self.0.clone()).max_decoding_message_size(MAX_MESSAGE);
+    pub async fn wait_for_success(&self, id: &str) {
+        let mut client = OperationServiceClient::new(self.0.clone())
+            .max_decoding_message_size(MAX_MESSAGE_BYTES);
         loop {
             let view = client
                 .get(GetOperationRequest { id: id.into() })
@@ -75,7 +75,7 @@ impl Client {
             match view.phase.as_str() {
                 "Succeeded" => return,
                 "Failed" | "Aborted" | "Paused" => panic!("{view:?}"),
-                _ => tokio::time::sleep(Duration::from_millis(500)).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use kctl_tests::cluster::kctl_binary;
 use procfs::{CpuInfo, Current as _, Meminfo};
 
-/// A few lines of Markdown. `kong`: the real Kong, if there is one.
+/// Describes the machine and the programs in Markdown. `kong` is the real Kong, if there is one.
 pub fn describe(kong: Option<&Path>) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let cpu = CpuInfo::current().unwrap();
@@ -15,16 +15,16 @@ pub fn describe(kong: Option<&Path>) -> String {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let modes =
         std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default();
+    // The kernel puts the active mode in brackets: `always [madvise] never`.
     let huge_pages = modes.split(['[', ']']).nth(1).unwrap_or("never");
 
     let kctl = kctl_binary();
     let mib = kctl.metadata().unwrap().len() as f64 / f64::from(1 << 20);
     let version = first_line(&kctl, "--version").unwrap_or_default();
-    let kong = kong
-        .map_or(Some("the stand-in".into()), |kong| {
-            first_line(kong, "version")
-        })
-        .unwrap_or_default();
+    let kong = match kong {
+        Some(kong) => first_line(kong, "version").unwrap_or_default(),
+        None => "the stand-in".into(),
+    };
     let etcd = first_line("etcd".as_ref(), "--version").unwrap_or_else(|| "no etcd".into());
 
     format!(

@@ -1,4 +1,4 @@
-//! A Kong without a database, and the state of its workers.
+//! Starts a Kong without a database, and watches how a reload replaces its nginx workers.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,20 +17,24 @@ use super::plugin;
 const WORKERS: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A running Kong in a temporary directory. Dropping it stops Kong.
 #[derive(Debug)]
 pub struct Node {
     pub temp: TempDir,
     pub kong: RecordingKong,
-    admin: String,
-    status: String,
+    admin_url: String,
+    status_url: String,
     client: reqwest::Client,
 }
 
 /// The worker processes of a Kong master.
 #[derive(Debug, Default)]
 pub struct Workers {
+    /// The pids of the workers that accept requests.
     pub serving: BTreeSet<i32>,
+    /// How many old workers are finishing their last requests.
     pub draining: usize,
+    /// How many workers were just forked, and still have the master's process title.
     starting: usize,
 }
 
@@ -53,9 +57,9 @@ impl Workers {
         workers
     }
 
-    /// Whether `count` workers serve, and none of them is `old`.
-    pub fn replace(&self, old: &BTreeSet<i32>, count: usize) -> bool {
-        self.serving.is_disjoint(old) && self.serving.len() == count && self.starting == 0
+    /// Whether `count` workers serve, and none of them is `old_workers`.
+    pub fn have_replaced(&self, old_workers: &BTreeSet<i32>, count: usize) -> bool {
+        self.serving.is_disjoint(old_workers) && self.serving.len() == count && self.starting == 0
     }
 }
 
@@ -70,10 +74,10 @@ pub fn master_pid(prefix: &Path) -> Option<i32> {
 impl Node {
     /// Starts a node with the Kong at `bin`, and records its commands.
     pub async fn start(bin: &Path) -> Self {
-        let temp = super::directory("kctl-bench-");
+        let temp = super::create_temp_dir("kctl-bench-");
         let kong = RecordingKong::new(bin, temp.path().join("bin"), temp.path().join("p"));
-        let ports = Members::free_addresses(3);
-        let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &ports[n]);
+        let addresses = Members::free_addresses(3);
+        let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &addresses[n]);
         let text = format!(
             "prefix = {}\ndatabase = off\nproxy_listen = {proxy}\nadmin_listen = {admin}\nstatus_listen = {status}\nadmin_gui_listen = off\n\
              anonymous_reports = off\nnginx_worker_processes = {WORKERS}\nplugins = bundled\n",
@@ -85,17 +89,17 @@ impl Node {
             .timeout(Duration::from_secs(5))
             .build()
             .unwrap();
-        let admin = format!("http://{admin}/");
-        let status = format!("http://{status}/status/ready");
         let node = Self {
             temp,
             kong,
-            admin,
-            status,
+            admin_url: format!("http://{admin}/"),
+            status_url: format!("http://{status}/status/ready"),
             client,
         };
+
         node.run(&["start", "-c", &node.conf().to_string_lossy()], &[]);
-        node.turnover(&BTreeSet::new(), None, node.ready().await)
+        let ready_status = node.ready_status().await;
+        node.wait_for_new_workers(&BTreeSet::new(), None, ready_status)
             .await;
         node
     }
@@ -123,23 +127,28 @@ impl Node {
         for key in ["PATH", "HOME"] {
             command.env(key, std::env::var_os(key).unwrap_or_default());
         }
-        let ended = command.output().unwrap();
-        assert!(ended.status.success(), "kong {args:?}: {ended:?}");
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "kong {args:?}: {output:?}");
     }
 
     pub fn workers(&self) -> Workers {
         Workers::of(&self.prefix())
     }
 
-    /// Waits until all workers are new, the Admin API lists `version` of the plugin, and Kong's readiness is the same
+    /// Waits until all workers are new, the Admin API lists `loaded_version` of the plugin, and Kong's readiness is the same
     /// as before.
-    pub async fn turnover(&self, old: &BTreeSet<i32>, version: Option<&str>, ready: Option<u16>) {
+    pub async fn wait_for_new_workers(
+        &self,
+        old_workers: &BTreeSet<i32>,
+        version: Option<&str>,
+        ready_status: Option<u16>,
+    ) {
         let start = Instant::now();
         loop {
             let workers = self.workers();
-            if workers.replace(old, WORKERS)
-                && self.version().await == Some(version.map(str::to_owned))
-                && (ready.is_none() || self.ready().await == ready)
+            if workers.have_replaced(old_workers, WORKERS)
+                && self.loaded_version().await == Some(version.map(str::to_owned))
+                && (ready_status.is_none() || self.ready_status().await == ready_status)
             {
                 return;
             }
@@ -153,7 +162,7 @@ impl Node {
     }
 
     /// Waits until all workers of former configurations have ended.
-    pub async fn drained(&self) {
+    pub async fn wait_until_drained(&self) {
         let start = Instant::now();
         while self.workers().draining > 0 {
             assert!(
@@ -166,10 +175,10 @@ impl Node {
     }
 
     /// The plugin's version according to the Admin API. The outer `None` means that Kong did not answer.
-    async fn version(&self) -> Option<Option<String>> {
+    async fn loaded_version(&self) -> Option<Option<String>> {
         let root: Value = self
             .client
-            .get(&self.admin)
+            .get(&self.admin_url)
             .send()
             .await
             .ok()?
@@ -185,16 +194,9 @@ impl Node {
     }
 
     /// The HTTP status of Kong's readiness endpoint.
-    pub async fn ready(&self) -> Option<u16> {
-        Some(
-            self.client
-                .get(&self.status)
-                .send()
-                .await
-                .ok()?
-                .status()
-                .as_u16(),
-        )
+    pub async fn ready_status(&self) -> Option<u16> {
+        let response = self.client.get(&self.status_url).send().await.ok()?;
+        Some(response.status().as_u16())
     }
 }
 
@@ -206,11 +208,14 @@ fn children(master: &Process) -> Vec<Process> {
             .filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok())
             .collect();
     }
-    let all = procfs::process::all_processes()
+
+    // Not every kernel lists the children of a task.
+    let processes = procfs::process::all_processes()
         .into_iter()
         .flatten()
         .flatten();
-    all.filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
+    processes
+        .filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid()))
         .collect()
 }
 
@@ -219,7 +224,7 @@ impl Drop for Node {
         let Some(pid) = master_pid(&self.prefix()) else {
             return;
         };
-        let _ended = Command::new("kill").arg(pid.to_string()).status();
+        let _ = Command::new("kill").arg(pid.to_string()).status();
         let start = Instant::now();
         while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use kctl_tests::plugins::SCHEMA;
 
 pub const NAME: &str = "bench-100k";
-const SIZE: usize = 100 << 10;
+const TOTAL_BYTES: usize = 100 << 10;
 const MODULES: usize = 8;
 
 /// Writes one version of the plugin below `root` and returns its directory.
@@ -14,6 +14,7 @@ pub fn write(root: &Path, version: &str) -> PathBuf {
     let base = root.join(format!("{NAME}-{version}"));
     let lua = base.join("kong/plugins").join(NAME);
     fs::create_dir_all(&lua).unwrap();
+
     let requires: String = (0..MODULES)
         .map(|n| format!("local m{n} = require \"kong.plugins.{NAME}.part{n}\"\n"))
         .collect();
@@ -22,17 +23,22 @@ pub fn write(root: &Path, version: &str) -> PathBuf {
         "{requires}local Handler = {{ PRIORITY = 801, VERSION = \"{version}\" }}\nfunction Handler:access(conf)\n{calls}end\nreturn Handler\n"
     );
     let schema = SCHEMA.replace("NAME", NAME);
-    let part = (SIZE - handler.len() - schema.len()) / MODULES;
+    let module_size = (TOTAL_BYTES - handler.len() - schema.len()) / MODULES;
+
     fs::write(lua.join("handler.lua"), &handler).unwrap();
     fs::write(lua.join("schema.lua"), &schema).unwrap();
     for n in 0..MODULES {
-        fs::write(lua.join(format!("part{n}.lua")), module(n, version, part)).unwrap();
+        fs::write(
+            lua.join(format!("part{n}.lua")),
+            generate_module(n, version, module_size),
+        )
+        .unwrap();
     }
     base
 }
 
 /// A module with as many slightly different functions as fit into `size`.
-fn module(number: usize, version: &str, size: usize) -> String {
+fn generate_module(number: usize, version: &str, size: usize) -> String {
     let mut text = format!("-- part {number} of {version}\nlocal M = {{}}\n");
     for n in 0.. {
         let function = format!(

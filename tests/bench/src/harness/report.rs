@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 
+/// The limit that a figure must keep for the run to succeed.
 #[derive(Clone, Copy, Debug)]
 pub enum Target {
     AtMost(f64),
@@ -28,53 +29,60 @@ impl Display for Target {
 
 #[derive(Debug, Default)]
 pub struct Report {
+    /// The name of the benchmark that is running.
     part: String,
     rows: Vec<String>,
-    missed: usize,
+    missed_targets: usize,
 }
 
 impl Report {
-    /// Makes the following figures those of `part`.
+    /// Starts a section: the following figures belong to `part`.
     pub fn begin(&mut self, part: String) {
         println!("\n== {part}");
         self.part = part;
     }
 
     /// Records a figure that has no target.
-    pub fn figure(&mut self, what: &str, value: f64, unit: &str) {
-        self.check(what, value, unit, None);
+    pub fn figure(&mut self, label: &str, value: f64, unit: &str) {
+        self.check(label, value, unit, None);
     }
 
     /// Records a figure and compares it with its target, if one applies.
-    pub fn check(&mut self, what: &str, value: f64, unit: &str, target: impl Into<Option<Target>>) {
+    pub fn check(
+        &mut self,
+        label: &str,
+        value: f64,
+        unit: &str,
+        target: impl Into<Option<Target>>,
+    ) {
         let verdict = match target.into() {
             None => String::new(),
             Some(target) if target.is_met(value) => format!("{target} ✔"),
             Some(target) => {
-                self.missed += 1;
+                self.missed_targets += 1;
                 format!("{target} **missed**")
             }
         };
-        self.row(
-            what,
-            format!("{} {unit}", rounded(value)).trim_end(),
+        self.add_row(
+            label,
+            format!("{} {unit}", format_rounded(value)).trim_end(),
             &verdict,
         );
     }
 
     /// Records that something could not be measured, so that its absence does not look like success.
-    pub fn skip(&mut self, what: &str, why: &str) {
-        self.row(what, &format!("not measured: {why}"), "");
+    pub fn skip(&mut self, label: &str, why: &str) {
+        self.add_row(label, &format!("not measured: {why}"), "");
     }
 
-    fn row(&mut self, what: &str, value: &str, verdict: &str) {
-        println!("  {what:<76} {value:>14}  {}", verdict.replace('*', ""));
+    fn add_row(&mut self, label: &str, value: &str, verdict: &str) {
+        println!("  {label:<76} {value:>14}  {}", verdict.replace('*', ""));
         self.rows
-            .push(format!("| {} | {what} | {value} | {verdict} |", self.part));
+            .push(format!("| {} | {label} | {value} | {verdict} |", self.part));
     }
 
-    pub fn is_met(&self) -> bool {
-        self.missed == 0
+    pub fn meets_all_targets(&self) -> bool {
+        self.missed_targets == 0
     }
 }
 
@@ -86,7 +94,7 @@ impl Display for Report {
 }
 
 /// The value with three significant digits, or with all digits before the point.
-fn rounded(value: f64) -> String {
+fn format_rounded(value: f64) -> String {
     let decimals = match value.abs() {
         _ if value.fract() == 0.0 => 0,
         100.0.. => 0,
@@ -107,10 +115,10 @@ mod tests {
         report.begin("memory".into());
         report.check("Reads", 1.5, "×", Target::AtLeast(1.5));
         report.skip("Writes", "there is no etcd");
-        assert!(report.is_met());
+        assert!(report.meets_all_targets());
 
         report.check("Agent", 15.01, "MiB", Target::AtMost(15.0));
-        assert!(!report.is_met());
+        assert!(!report.meets_all_targets());
         assert!(
             report
                 .to_string()

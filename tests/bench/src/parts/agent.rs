@@ -1,4 +1,8 @@
-//! Compares `kctl node-agent` on one node with the bare loop of the same Kong commands on another, in turns.
+//! Measures the time that the agent adds to Kong's own commands.
+//!
+//! Two nodes install, upgrade and remove the same plugin in turns. One runs `kctl node-agent`, which
+//! gets its specs from a scripted [`leader`]. The other runs the [`baseline`]: only the steps that
+//! every change needs. [`rounds`] compares their times.
 
 mod baseline;
 mod leader;
@@ -18,10 +22,10 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::resources::ChildGuard;
-use leader::{EPOCH, ScriptedLeader};
 
 use self::baseline::BaselineLoop;
-use self::rounds::{Change, Measurement, record};
+use self::leader::{EPOCH, ScriptedLeader};
+use self::rounds::{Change, Measurement, Round, record};
 use crate::harness;
 use crate::harness::commands::now;
 use crate::harness::node::Node;
@@ -32,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const NODE: &str = "n1";
 
 /// An agent with its leader and its node.
-struct Driven {
+struct AgentNode {
     _agent: ChildGuard,
     leader: ScriptedLeader,
     node: Node,
@@ -41,63 +45,82 @@ struct Driven {
 }
 
 /// Measures `rounds` of install, upgrade and remove, with a real Kong or the stand-in.
-pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
-    let sources = harness::directory("kctl-bench-sources-");
-    for change in Change::ALL {
-        change
-            .version()
-            .map(|version| plugin::write(sources.path(), version));
+pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
+    let sources = harness::create_temp_dir("kctl-bench-sources-");
+    for version in Change::ALL.into_iter().filter_map(Change::version) {
+        plugin::write(sources.path(), version);
     }
     // Under this name, kctl is the stand-in.
     let stand_in = sources.path().join("kong");
     std::os::unix::fs::symlink(kctl_binary(), &stand_in).unwrap();
 
-    let found =
-        harness::runtime().block_on(compare(real.unwrap_or(&stand_in), sources.path(), rounds));
-    for (change, rounds) in Change::ALL.into_iter().zip(found) {
+    let results = harness::runtime().block_on(compare(
+        real_kong.unwrap_or(&stand_in),
+        sources.path(),
+        rounds,
+    ));
+    for (change, rounds) in Change::ALL.into_iter().zip(results) {
         record(report, change, &rounds);
     }
 }
 
-/// For each change, the times of the agent and of the bare loop in each round.
-async fn compare(
-    kong: &Path,
-    sources: &Path,
-    rounds: usize,
-) -> [Vec<(Measurement, Measurement)>; 3] {
-    let mut driven = Driven::new(Node::start(kong).await, sources).await;
-    let mut bare = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
-    let mut found = Change::ALL.map(|_| Vec::new());
+/// Returns the rounds of each change, in the order of [`Change::ALL`].
+async fn compare(kong: &Path, sources: &Path, rounds: usize) -> [Vec<Round>; 3] {
+    let mut agent_node = AgentNode::new(Node::start(kong).await, sources).await;
+    let mut baseline_loop = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
+    let mut results = Change::ALL.map(|_| Vec::new());
     // The first round does not count: in it the agent connects, detects Kong's version and creates directories.
     for round in 0..=rounds {
-        for (change, found) in Change::ALL.into_iter().zip(&mut found) {
-            let (agent, loop_) = if round % 2 == 0 {
-                let agent = driven.measure(change).await;
-                (agent, measure_bare(&mut bare, change).await)
+        for (change, change_results) in Change::ALL.into_iter().zip(&mut results) {
+            // Each side goes first in every other round.
+            let result = if round % 2 == 0 {
+                let agent = agent_node.measure(change).await;
+                let baseline = measure_baseline(&mut baseline_loop, change).await;
+                Round { agent, baseline }
             } else {
-                let loop_ = measure_bare(&mut bare, change).await;
-                (driven.measure(change).await, loop_)
+                let baseline = measure_baseline(&mut baseline_loop, change).await;
+                let agent = agent_node.measure(change).await;
+                Round { agent, baseline }
             };
             if round > 0 {
-                found.push((agent, loop_));
+                change_results.push(result);
             }
         }
     }
-    found
+    results
 }
 
-async fn measure_bare(bare: &mut BaselineLoop, change: Change) -> Measurement {
-    let scratch = bare.scratch();
-    bare.node.kong.take();
-    let from = now();
-    bare.go(change, &scratch).await;
-    let measured = Measurement::new(from, now(), &bare.node.kong.take());
-    bare.node.drained().await;
+async fn measure_baseline(baseline_loop: &mut BaselineLoop, change: Change) -> Measurement {
+    let scratch = baseline_loop.create_scratch_dir();
+    // Discards the commands from before the change.
+    baseline_loop.node.kong.take_commands();
+
+    let start = now();
+    baseline_loop.apply(change, &scratch).await;
+    let measurement = Measurement::new(start, now(), &baseline_loop.node.kong.take_commands());
+
+    baseline_loop.node.wait_until_drained().await;
     fs::remove_dir_all(scratch).unwrap();
-    measured
+    measurement
 }
 
-impl Driven {
+/// Whether the agent reports the plugin as its spec demands. Panics if it reports a failure.
+fn has_applied(status: &NodeStatus, plugin: &PluginName, spec: &PluginSpec) -> bool {
+    let Some(report) = status.plugins.get(plugin) else {
+        return false;
+    };
+    assert!(report.failure.is_none(), "{report:?}");
+
+    let loaded_digest = report.loaded.as_ref().map(|release| release.digest);
+    let wanted_digest = spec.enabled.as_ref().map(|release| release.digest);
+    let has_files_to_remove = spec.enabled.is_none() && !report.staged.is_empty();
+    report.grant == spec.grant
+        && loaded_digest == wanted_digest
+        && !has_files_to_remove
+        && report.waiting.is_none()
+}
+
+impl AgentNode {
     async fn new(node: Node, sources: &Path) -> Self {
         let mut artifacts = BTreeMap::new();
         let mut releases = BTreeMap::new();
@@ -145,30 +168,26 @@ impl Driven {
         }
     }
 
+    /// Measures from sending the spec until the agent reports that it has applied it.
     async fn measure(&mut self, change: Change) -> Measurement {
-        let spec = self.spec(change);
+        let spec = self.next_spec(change);
         let plugin = PluginName::parse(plugin::NAME).unwrap();
-        let wanted = spec.plugins[&plugin].clone();
-        self.node.kong.take();
-        let from = now();
+        let plugin_spec = spec.plugins[&plugin].clone();
+        self.node.kong.take_commands();
+
+        let start = now();
         self.leader.spec.send_replace(Some(spec));
-        self.reported("the change", |status| {
-            status.plugins.get(&plugin).is_some_and(|answer| {
-                let digest = |release: &Option<ReleaseRef>| release.as_ref().map(|r| r.digest);
-                assert!(answer.failure.is_none(), "{answer:?}");
-                answer.grant == wanted.grant
-                    && digest(&answer.loaded) == digest(&wanted.enabled)
-                    && (wanted.enabled.is_some() || answer.staged.is_empty())
-                    && answer.waiting.is_none()
-            })
+        self.wait_for_status("the change", |status| {
+            has_applied(status, &plugin, &plugin_spec)
         })
         .await;
-        let measured = Measurement::new(from, now(), &self.node.kong.take());
-        self.tidied_up(change).await;
-        measured
+        let measurement = Measurement::new(start, now(), &self.node.kong.take_commands());
+
+        self.wait_for_cleanup(change).await;
+        measurement
     }
 
-    fn spec(&mut self, change: Change) -> NodeSpec {
+    fn next_spec(&mut self, change: Change) -> NodeSpec {
         self.generation += 1;
         let enabled = change
             .version()
@@ -189,26 +208,26 @@ impl Driven {
         }
     }
 
-    async fn reported(&mut self, what: &str, done: impl Fn(&NodeStatus) -> bool) {
-        let waited = tokio::time::timeout(TIMEOUT, self.leader.status.wait_for(done))
+    async fn wait_for_status(&mut self, what: &str, is_done: impl Fn(&NodeStatus) -> bool) {
+        let is_in_time = tokio::time::timeout(TIMEOUT, self.leader.status.wait_for(is_done))
             .await
             .is_ok();
-        let log = || fs::read_to_string(self.node.path("agent.log")).unwrap_or_default();
         assert!(
-            waited,
+            is_in_time,
             "waited for {what}: {:#?}\n{}",
             self.leader.status.borrow(),
-            log()
+            fs::read_to_string(self.node.path("agent.log")).unwrap_or_default()
         );
     }
 
     /// Waits until nothing of the former configuration is left, so that cleaning up does not slow the next change down.
-    async fn tidied_up(&self, change: Change) {
-        let entries =
+    async fn wait_for_cleanup(&self, change: Change) {
+        let count_entries =
             |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
+        let expected_link_dirs = usize::from(change.version().is_some());
         let start = Instant::now();
-        while entries("gen") != usize::from(change.version().is_some())
-            || entries("trash") + entries("staging") > 0
+        while count_entries("gen") != expected_link_dirs
+            || count_entries("trash") + count_entries("staging") > 0
         {
             assert!(
                 start.elapsed() < TIMEOUT,
@@ -216,6 +235,6 @@ impl Driven {
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.node.drained().await;
+        self.node.wait_until_drained().await;
     }
 }

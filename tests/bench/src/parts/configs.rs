@@ -1,42 +1,42 @@
-//! Compares thousands of plugin configurations with those that Kong has, and reads the memory that it costs the agent.
+//! Measures `kctl diff` with thousands of plugin configurations: its time, and the agent's memory.
+//!
+//! Each configuration has a route of its own. A first measurement with few configurations shows how
+//! much of the memory depends on their number.
 
-use std::path::Path;
+use std::ops::Range;
 use std::time::Instant;
 
-use kctl_tests::cluster::{get, request};
+use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::plugins;
-use kctl_tests::resources::field;
+use kctl_tests::resources::status_kib;
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::harness;
 use crate::harness::figures::{median, millis};
 use crate::harness::report::{Report, Target};
+use crate::harness::{self, RealKong};
 
 const FEW: usize = 500;
 const MANY: usize = 5_000;
 /// Milliseconds of `kctl diff` with many configurations.
-const LONGEST: Target = Target::AtMost(2_000.0);
+const DIFF_TARGET: Target = Target::AtMost(2_000.0);
 /// Memory that the agent may use more with many configurations than with a few, in MiB.
-const MORE: Target = Target::AtMost(28.0);
+const MEMORY_GROWTH_TARGET: Target = Target::AtMost(28.0);
 const NAME: &str = "compared";
 
 /// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server.
-pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
+pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
     // The stand-in rewrites its whole store for each entity, so thousands of them take many minutes.
-    if real.is_none() {
+    if real_kong.is_none() {
         return report.skip("All figures", "needs --kong and --pg");
     }
 
-    let cluster = harness::cluster(1, 1, real);
+    let cluster = harness::start_cluster(1, 1, real_kong);
     let node = cluster.nodes().remove(0);
     let admin = node["admin"].as_str().unwrap().to_owned();
-    assert_eq!(
-        cluster
-            .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
-            .code,
-        0
-    );
+    cluster
+        .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
+        .ok();
     request(
         Method::PUT,
         &format!("{admin}/services/s"),
@@ -44,64 +44,85 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     )
     .unwrap();
 
-    let mut made = 0;
-    let mut measure = |count: usize| {
-        for n in made..count {
-            let body = json!({"paths": [format!("/r{n}")]});
-            let (code, _) = request(
-                Method::PUT,
-                &format!("{admin}/services/s/routes/r{n}"),
-                Some(body),
-            )
-            .unwrap();
-            assert!(code < 300, "{code}");
-        }
-        made = count;
-        let entry = |n| json!({"name": NAME, "route": format!("r{n}"), "config": {"header": format!("x-{n}")}});
-        let plugins: Vec<_> = (0..count).map(entry).collect();
-        let file = cluster.temp().join("kong.json");
-        std::fs::write(
-            &file,
-            json!({"_format_version": "3.0", "plugins": plugins}).to_string(),
-        )
-        .unwrap();
-        let file = file.to_str().unwrap();
-        let ran = cluster.kctl(&["apply", "-f", file, "-y"]);
-        assert_eq!(ran.code, 0, "{ran:?}");
-        let mut diffs = Vec::new();
-        let mut reads = Vec::new();
-        for _ in 0..rounds {
-            let begun = Instant::now();
-            let ran = cluster.kctl(&["diff", "-f", file, "--exit-code"]);
-            diffs.push(millis(begun.elapsed()));
-            assert_eq!(ran.code, 0, "{ran:?}");
-            let begun = Instant::now();
-            let mut next = Some("/plugins?size=1000".to_owned());
-            while let Some(path) = next {
-                next = get(&format!("{admin}{path}")).unwrap().1["next"]
-                    .as_str()
-                    .map(str::to_owned);
-            }
-            reads.push(millis(begun.elapsed()));
-        }
-        let peak = field(&node["agent_pid"].to_string(), "VmHWM") as f64 / 1024.0;
-        (median(&diffs), median(&reads), peak)
-    };
-    let (.., few) = measure(FEW);
-    let (diff, read, many) = measure(MANY);
+    create_routes(&admin, 0..FEW);
+    let few = measure(&cluster, &node, FEW, rounds);
+    create_routes(&admin, FEW..MANY);
+    let many = measure(&cluster, &node, MANY, rounds);
 
     report.check(
         &format!("`kctl diff` of {MANY} configurations"),
-        diff,
+        many.diff_ms,
         "ms",
-        LONGEST,
+        DIFF_TARGET,
     );
-    report.figure("Reading the same from Kong", read, "ms");
-    report.figure("The agent's peak memory", many, "MiB");
+    report.figure("Reading the same from Kong", many.read_ms, "ms");
+    report.figure("The agent's peak memory", many.agent_peak_mib, "MiB");
     report.check(
         &format!("Of that, more than with {FEW} configurations"),
-        many - few,
+        many.agent_peak_mib - few.agent_peak_mib,
         "MiB",
-        MORE,
+        MEMORY_GROWTH_TARGET,
     );
+}
+
+struct Measurement {
+    diff_ms: f64,
+    /// The time to read the same configurations directly from the Admin API.
+    read_ms: f64,
+    agent_peak_mib: f64,
+}
+
+/// Applies `count` configurations, then compares them with Kong's `rounds` times.
+fn measure(cluster: &Cluster, node: &Value, count: usize, rounds: usize) -> Measurement {
+    let admin = node["admin"].as_str().unwrap();
+    let file = cluster.temp().join("kong.json");
+    std::fs::write(&file, build_deck_file(count).to_string()).unwrap();
+    let file = file.to_str().unwrap();
+    cluster.kctl(&["apply", "-f", file, "-y"]).ok();
+
+    let mut diff_times = Vec::new();
+    let mut read_times = Vec::new();
+    for _ in 0..rounds {
+        let start = Instant::now();
+        let output = cluster.kctl(&["diff", "-f", file, "--exit-code"]);
+        diff_times.push(millis(start.elapsed()));
+        output.ok();
+
+        let start = Instant::now();
+        read_all_configs(admin);
+        read_times.push(millis(start.elapsed()));
+    }
+
+    Measurement {
+        diff_ms: median(&diff_times),
+        read_ms: median(&read_times),
+        agent_peak_mib: status_kib(&node["agent_pid"].to_string(), "VmHWM") as f64 / 1024.0,
+    }
+}
+
+fn create_routes(admin: &str, numbers: Range<usize>) {
+    for n in numbers {
+        let url = format!("{admin}/services/s/routes/r{n}");
+        let body = json!({"paths": [format!("/r{n}")]});
+        let (code, _) = request(Method::PUT, &url, Some(body)).unwrap();
+        assert!(code < 300, "{code}");
+    }
+}
+
+/// Builds a decK file that configures the plugin on the first `count` routes.
+fn build_deck_file(count: usize) -> Value {
+    let mut plugins = Vec::new();
+    for n in 0..count {
+        let config = json!({"header": format!("x-{n}")});
+        plugins.push(json!({"name": NAME, "route": format!("r{n}"), "config": config}));
+    }
+    json!({"_format_version": "3.0", "plugins": plugins})
+}
+
+fn read_all_configs(admin: &str) {
+    let mut next_page = Some("/plugins?size=1000".to_owned());
+    while let Some(path) = next_page {
+        let (_, page) = get(&format!("{admin}{path}")).unwrap();
+        next_page = page["next"].as_str().map(str::to_owned);
+    }
 }

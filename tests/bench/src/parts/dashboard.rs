@@ -20,17 +20,17 @@ use crate::harness::figures::{median, millis, quantile};
 use crate::harness::report::{Report, Target};
 
 /// The stream that the page's script reads, and the name of its events with HTML.
-const LIVE: &str = "/?live";
-const FRAGMENT: &str = "fragment";
+const LIVE_PATH: &str = "/?live";
+const FRAGMENT_EVENT: &str = "fragment";
 /// Where the table of nodes begins in the page.
 const NODE_TABLE: &str = "id=\"nodes\"";
 
 /// Size of the page in KB, without compression.
-const SIZE: Target = Target::AtMost(150.0);
+const SIZE_TARGET: Target = Target::AtMost(150.0);
 /// Milliseconds from connecting to the last byte of the page.
-const PAGE: Target = Target::AtMost(500.0);
+const LOAD_TARGET: Target = Target::AtMost(500.0);
 /// Seconds from an agent's report to the end of the event that shows it.
-const CHANGE: Target = Target::AtMost(1.0);
+const UPDATE_TARGET: Target = Target::AtMost(1.0);
 
 const PLUGINS: [&str; 5] = ["first", "second", "third", "fourth", "fifth"];
 /// Two nodes fail for the first reason, one for the second.
@@ -43,24 +43,19 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Measures `rounds` of each figure with `count` agents. Then keeps the cluster running for `keep`.
 pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
     harness::runtime().block_on(async {
-        let temp = harness::directory("kctl-bench-dashboard-");
+        let temp = harness::create_temp_dir("kctl-bench-dashboard-");
         let members = Members::start(&temp.path().join("members"), true);
         let leader = members.leader().await;
         let agents = Agents::start(count, &members, &temp.path().join("lua"));
-        agents.are_connected().await;
+        agents.wait_until_connected().await;
         install(Client(members.connect(&leader).await.unwrap()), temp.path()).await;
 
-        let missing = count - 1;
-        let changed = [count / 3, count / 2];
-        for number in changed {
+        let node_with_missing_files = count - 1;
+        let nodes_with_changed_files = [count / 3, count / 2];
+        for number in nodes_with_changed_files {
             let message = "the files of first 1.0.0 differ from its release";
             agents.fail(number, Failure::new(REASONS[0].clone(), message));
         }
-        let change = |round: usize| {
-            let message = format!("part{round}.lua of second 1.0.0 is missing");
-            agents.fail(missing, Failure::new(REASONS[1].clone(), &message));
-            message
-        };
 
         let follower = members
             .urls()
@@ -69,29 +64,36 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
             .unwrap();
         let roles = [("leader", &leader), ("follower", &follower)];
         for (index, (role, member)) in roles.into_iter().enumerate() {
-            let who = format!("{count} simulated agents, {role}");
+            let label = format!("{count} simulated agents, {role}");
             let mut page = OpenPage::new(&members, member).await;
             let mut seconds = Vec::new();
             // The first round does not count: it waits until the member shows the whole fleet.
             for round in 0..=rounds {
                 tokio::time::sleep(STAGGER * u32::try_from(round).unwrap()).await;
                 let start = Instant::now();
-                page.shows(&change(index * (rounds + 1) + round)).await;
+                // Each message is unique, so the page cannot show it before the agent reports it.
+                let number = index * (rounds + 1) + round;
+                let message = format!("part{number}.lua of second 1.0.0 is missing");
+                agents.fail(
+                    node_with_missing_files,
+                    Failure::new(REASONS[1].clone(), &message),
+                );
+                page.wait_for_text(&message).await;
                 seconds.push(start.elapsed().as_secs_f64());
             }
             drop(page);
 
-            first_page(report, &who, &members, member, rounds).await;
+            measure_first_page(report, &label, &members, member, rounds).await;
             report.figure(
-                &format!("{who}: a change shows, median"),
+                &format!("{label}: a change shows, median"),
                 median(&seconds[1..]),
                 "s",
             );
             report.check(
-                &format!("{who}: a change shows, slowest"),
+                &format!("{label}: a change shows, slowest"),
                 quantile(&seconds[1..], 1.0),
                 "s",
-                CHANGE,
+                UPDATE_TARGET,
             );
         }
 
@@ -99,7 +101,7 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
             println!(
                 "\nThe cluster runs for {} more seconds.\n{}",
                 keep.as_secs(),
-                members.how_to_log_in(&leader)
+                members.prepare_login(&leader)
             );
             tokio::time::sleep(keep).await;
         }
@@ -117,13 +119,13 @@ async fn install(mut client: Client, root: &Path) {
         .unwrap();
         client.upload(&package).await;
         let operation = client.install(&package).await;
-        client.ended(&operation).await;
+        client.wait_for_success(&operation).await;
     }
 }
 
-async fn first_page(
+async fn measure_first_page(
     report: &mut Report,
-    who: &str,
+    label: &str,
     members: &Members,
     member: &str,
     rounds: usize,
@@ -133,8 +135,8 @@ async fn first_page(
     for _ in 0..rounds {
         page.clear();
         let start = Instant::now();
-        // A connection that is closed without a TLS farewell is complete too.
-        let _cut = members
+        // A response that ends without TLS's `close_notify` is complete too.
+        let _ = members
             .open(member, "/")
             .await
             .read_to_string(&mut page)
@@ -146,54 +148,57 @@ async fn first_page(
         );
     }
 
-    let (before, _) = page
+    let (above_table, _) = page
         .split_once(NODE_TABLE)
         .expect("the page has no table of nodes");
-    let named = REASONS
+    let reasons_shown = REASONS
         .iter()
-        .filter(|code| before.contains(code.as_str()))
+        .filter(|code| above_table.contains(code.as_str()))
         .count();
-    let both = Target::AtLeast(REASONS.len() as f64);
+    let all_reasons = Target::AtLeast(REASONS.len() as f64);
     report.check(
-        &format!("{who}: size of the first page"),
+        &format!("{label}: size of the first page"),
         page.len() as f64 / 1000.0,
         "KB",
-        SIZE,
+        SIZE_TARGET,
     );
     report.check(
-        &format!("{who}: time for the first page"),
+        &format!("{label}: time for the first page"),
         median(&times),
         "ms",
-        PAGE,
+        LOAD_TARGET,
     );
     report.check(
-        &format!("{who}: reasons named before the table of nodes"),
-        named as f64,
+        &format!("{label}: reasons named before the table of nodes"),
+        reasons_shown as f64,
         "",
-        both,
+        all_reasons,
     );
 }
 
 /// Reads the live stream all the time, as a browser does.
 struct OpenPage {
+    /// The HTML of the latest event.
     fragment: watch::Receiver<String>,
     _reader: JoinSet<()>,
 }
 
 impl OpenPage {
     async fn new(members: &Members, member: &str) -> Self {
-        let mut lines = members.open(member, LIVE).await.lines();
-        let (newest, fragment) = watch::channel(String::new());
+        let mut lines = members.open(member, LIVE_PATH).await.lines();
+        let (sender, fragment) = watch::channel(String::new());
         let mut reader = JoinSet::new();
         reader.spawn(async move {
             let mut is_fragment = false;
             let mut data = String::new();
             while let Ok(Some(line)) = lines.next_line().await {
                 match line.split_once(':') {
-                    Some(("event", name)) => is_fragment = name.trim() == FRAGMENT,
-                    Some(("data", more)) if is_fragment => data.push_str(more),
-                    None if std::mem::take(&mut is_fragment) => {
-                        drop(newest.send(std::mem::take(&mut data)))
+                    Some(("event", name)) => is_fragment = name.trim() == FRAGMENT_EVENT,
+                    Some(("data", chunk)) if is_fragment => data.push_str(chunk),
+                    // An empty line ends a server-sent event.
+                    None if is_fragment => {
+                        is_fragment = false;
+                        let _ = sender.send(std::mem::take(&mut data));
                     }
                     _ => {}
                 }
@@ -205,9 +210,12 @@ impl OpenPage {
         }
     }
 
-    async fn shows(&mut self, text: &str) {
-        let shown =
+    async fn wait_for_text(&mut self, text: &str) {
+        let result =
             tokio::time::timeout(TIMEOUT, self.fragment.wait_for(|html| html.contains(text))).await;
-        assert!(matches!(shown, Ok(Ok(_))), "{LIVE} never showed {text:?}");
+        assert!(
+            matches!(result, Ok(Ok(_))),
+            "{LIVE_PATH} never showed {text:?}"
+        );
     }
 }

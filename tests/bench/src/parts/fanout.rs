@@ -1,29 +1,44 @@
 //! Thousands of agents on one leader: how fast a release reaches them all, what they cost the leader, and how fast they
 //! reconnect after the leader is killed.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kctl_package::{LoadOptions, NoEvaluator, Package, load};
-use kctl_tests::fleet::agents::Agents;
+use kctl_tests::fleet::agents::{Agents, Download};
 use kctl_tests::fleet::members::Members;
+use kctl_tests::resources::ChildGuard;
 
 use crate::harness;
 use crate::harness::client::Client;
-use crate::harness::figures::{median, spread};
+use crate::harness::figures::{format_spread, median};
 use crate::harness::plugin;
 use crate::harness::report::{Report, Target};
 
-/// Number of agents, and the seconds within which all acknowledge a release, without and with its artifact.
-const ANNOUNCED: [(usize, f64, f64); 2] = [(1_000, 0.3, 1.0), (10_000, 1.0, 5.0)];
-/// The leader's memory for each agent, at most, in KiB.
-const MEMORY: f64 = 64.0;
-/// Processor time for the heartbeats of `MANY` agents, at most, in percent of a core.
-const HEARTBEATS: f64 = 25.0;
-/// Up to so many agents reconnect within so many seconds.
-const BACK: [(usize, f64); 2] = [(1_000, 3.0), (usize::MAX, 30.0)];
-const MANY: usize = 10_000;
+/// The two fleet sizes that have targets.
+const SMALL_FLEET: usize = 1_000;
+const LARGE_FLEET: usize = 10_000;
+const MAX_LEADER_KIB_PER_AGENT: f64 = 64.0;
+/// Processor time for the heartbeats of a large fleet, in percent of a core.
+const MAX_HEARTBEAT_PERCENT: f64 = 25.0;
 /// How long the cost of heartbeats is measured, with no other work.
-const WATCHED: Duration = Duration::from_secs(20);
+const IDLE_WINDOW: Duration = Duration::from_secs(20);
+
+/// The target for the time in which `count` agents acknowledge a release.
+fn max_release_seconds(count: usize, download: Download) -> Option<f64> {
+    match (count, download) {
+        (SMALL_FLEET, Download::Skip) => Some(0.3),
+        (SMALL_FLEET, Download::Fetch) => Some(1.0),
+        (LARGE_FLEET, Download::Skip) => Some(1.0),
+        (LARGE_FLEET, Download::Fetch) => Some(5.0),
+        _ => None,
+    }
+}
+
+/// The target for the time in which `count` agents reconnect.
+fn max_reconnect_seconds(count: usize) -> f64 {
+    if count <= SMALL_FLEET { 3.0 } else { 30.0 }
+}
 
 /// Measures with `count` agents; `rounds` of each kind of release.
 pub fn run(report: &mut Report, rounds: usize, count: usize) {
@@ -31,90 +46,106 @@ pub fn run(report: &mut Report, rounds: usize, count: usize) {
 }
 
 async fn measure(report: &mut Report, rounds: usize, count: usize) {
-    let mut check = |what: &str, value: f64, most: Option<f64>, unit: &str| {
+    let mut check = |what: &str, value: f64, limit: Option<f64>, unit: &str| {
         report.check(
             &format!("{count} simulated agents: {what}"),
             value,
             unit,
-            most.map(Target::AtMost),
+            limit.map(Target::AtMost),
         );
     };
-    let temp = harness::directory("kctl-bench-fanout-");
+
+    // All agents join.
+    let temp = harness::create_temp_dir("kctl-bench-fanout-");
     let mut members = Members::start(&temp.path().join("members"), true);
     let leader = members.leader().await;
-    let before = members.get(&leader).memory();
+    let memory_before = members.get(&leader).anonymous_kib();
     let start = Instant::now();
     let agents = Agents::start(count, &members, &temp.path().join("lua"));
-    agents.are_connected().await;
+    agents.wait_until_connected().await;
     check("all have joined", start.elapsed().as_secs_f64(), None, "s");
 
+    // Releases reach them, first without and then with the download of the artifact.
     let mut client = Client(members.connect(&leader).await.unwrap());
-    for fetching in [false, true] {
-        let mut acknowledged = Vec::new();
-        let mut passed = Vec::new();
+    for download in [Download::Skip, Download::Fetch] {
+        let (major_version, with) = match download {
+            Download::Skip => (1, "without"),
+            Download::Fetch => (2, "with"),
+        };
+        let mut ack_seconds = Vec::new();
+        let mut barrier_seconds = Vec::new();
         for round in 0..rounds {
-            let version = format!("{}.{round}.0", 1 + u32::from(fetching));
-            let package = package(temp.path(), &version);
+            let version = format!("{major_version}.{round}.0");
+            let package = build_package(temp.path(), &version);
             client.upload(&package).await;
-            let expected = agents.expect(&package.digest(), fetching);
+            let release = agents.expect_release(&package.digest(), download);
             let start = Instant::now();
             let operation = client.install(&package).await;
-            acknowledged.push((expected.acknowledged(count).await - start).as_secs_f64());
-            passed.push((expected.passed().await - start).as_secs_f64());
-            client.ended(&operation).await;
+            let acknowledged_at = release.wait_for_acknowledgements(count).await;
+            ack_seconds.push((acknowledged_at - start).as_secs_f64());
+            let barrier_passed_at = release.wait_for_barrier().await;
+            barrier_seconds.push((barrier_passed_at - start).as_secs_f64());
+            client.wait_for_success(&operation).await;
         }
-        let with = if fetching { "with" } else { "without" };
-        let target = ANNOUNCED.iter().find(|(agents, ..)| *agents == count);
-        let target = target.map(|(_, plain, artifact)| if fetching { *artifact } else { *plain });
         check(
             &format!("all have acknowledged a release, {with} its files"),
-            median(&passed),
-            target,
+            median(&barrier_seconds),
+            max_release_seconds(count, download),
             "s",
         );
         println!(
             "    sent by the agents after {} s, barrier passed after {} s",
-            spread(&acknowledged),
-            spread(&passed)
+            format_spread(&ack_seconds),
+            format_spread(&barrier_seconds)
         );
     }
 
+    // The idle agents cost the leader memory and processor time.
     assert_eq!(
         members.leader().await,
         leader,
         "the leader changed, so the figures mean nothing"
     );
-    let memory = members.get(&leader).memory().saturating_sub(before) as f64 / count as f64;
-    check("the leader's memory for each", memory, Some(MEMORY), "KiB");
+    let memory = members
+        .get(&leader)
+        .anonymous_kib()
+        .saturating_sub(memory_before) as f64
+        / count as f64;
+    check(
+        "the leader's memory for each",
+        memory,
+        Some(MAX_LEADER_KIB_PER_AGENT),
+        "KiB",
+    );
 
-    let computed = members.get(&leader).computed();
-    tokio::time::sleep(WATCHED).await;
-    let percent =
-        100.0 * (members.get(&leader).computed() - computed).as_secs_f64() / WATCHED.as_secs_f64();
+    let percent = measure_cpu_percent(members.get(&leader)).await;
     check(
         "heartbeats, share of a core of the leader",
         percent,
-        (count == MANY).then_some(HEARTBEATS),
+        (count == LARGE_FLEET).then_some(MAX_HEARTBEAT_PERCENT),
         "%",
     );
 
+    // They reconnect after the leader has died.
     let start = Instant::now();
     members.get_mut(&leader).kill();
     agents.are_with(|url| *url != leader).await;
-    let most = BACK
-        .iter()
-        .find(|(agents, _)| count <= *agents)
-        .map(|(_, seconds)| *seconds);
     check(
         "all are back after the leader was killed",
         start.elapsed().as_secs_f64(),
-        most,
+        Some(max_reconnect_seconds(count)),
         "s",
     );
     agents.stop().await;
 }
 
-fn package(root: &std::path::Path, version: &str) -> Package {
+async fn measure_cpu_percent(process: &ChildGuard) -> f64 {
+    let cpu_before = process.cpu_time();
+    tokio::time::sleep(IDLE_WINDOW).await;
+    100.0 * (process.cpu_time() - cpu_before).as_secs_f64() / IDLE_WINDOW.as_secs_f64()
+}
+
+fn build_package(root: &Path, version: &str) -> Package {
     load(
         &plugin::write(root, version),
         &LoadOptions::default(),

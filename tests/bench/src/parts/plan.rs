@@ -14,13 +14,12 @@ use kctl_control_plane::rollout;
 use kctl_control_plane::state::operation::StepKind;
 use kctl_net::network::{Tcp, dialer};
 use kctl_shared::time::Timestamp;
-use kctl_tests::resources::memory;
+use kctl_tests::resources::anonymous_kib;
 
+use self::world::{PLUGINS, World};
 use crate::harness;
 use crate::harness::figures::{median, millis, quantile};
 use crate::harness::report::{Report, Target};
-
-use world::{PLUGINS, World};
 
 /// One `plan`, at most, in milliseconds.
 const PLAN_MS: f64 = 10.0;
@@ -33,88 +32,105 @@ const SNAPSHOT_MS: f64 = 2_000.0;
 /// The number of nodes that the targets are for.
 const TARGET_NODES: usize = 10_000;
 
+const MAX_SNAPSHOT_ROUNDS: usize = 5;
+/// Each of these rounds computes the specs of all nodes.
+const SPEC_ROUNDS: usize = 3;
+
+/// Scales a target to the number of nodes, but not below a tenth, because some costs are fixed.
+fn scale_target(limit: f64, nodes: usize) -> Target {
+    Target::AtMost(limit * (nodes as f64 / TARGET_NODES as f64).max(0.1))
+}
+
 /// Measures `rounds` of each function with so many nodes.
 pub fn run(report: &mut Report, rounds: usize, nodes: usize) {
-    // With fewer nodes the targets shrink in proportion, but not below a tenth, because some costs are fixed.
-    let scaled = |most: f64| Target::AtMost(most * (nodes as f64 / TARGET_NODES as f64).max(0.1));
-    let what = |what: &str| format!("{nodes} nodes, {PLUGINS} plugins: {what} (library call)");
+    let label = |what: &str| format!("{nodes} nodes, {PLUGINS} plugins: {what} (library call)");
 
-    let before = memory("self");
+    let memory_before = anonymous_kib("self");
     let mut world = World::new(nodes);
-    let mib = memory("self").saturating_sub(before) as f64 / 1024.0;
-    for (command, took) in world.took() {
+    let mib = anonymous_kib("self").saturating_sub(memory_before) as f64 / 1024.0;
+    for (command, times) in world.apply_times() {
         println!(
             "  apply {command:<52} {:10.3} ms, 99 % below {:.3}",
-            median(took),
-            quantile(took, 0.99)
+            median(times),
+            quantile(times, 0.99)
         );
     }
-    report.check(&what("replicated state"), mib, "MiB", scaled(STATE_MIB));
     report.check(
-        &what("a snapshot"),
-        snapshot(&world, rounds.min(5)),
+        &label("replicated state"),
+        mib,
+        "MiB",
+        scale_target(STATE_MIB, nodes),
+    );
+    report.check(
+        &label("a snapshot"),
+        measure_snapshot(&world, rounds.min(MAX_SNAPSHOT_ROUNDS)),
         "ms",
-        scaled(SNAPSHOT_MS),
+        scale_target(SNAPSHOT_MS, nodes),
     );
 
+    // Take one more install through its first step, and measure `plan` in each phase.
     let mut slowest: f64 = 0.0;
-    let mut plan = |when: &str, world: &World| {
-        let plans = times(rounds, || {
-            drop(black_box(rollout::plan(
-                &world.state,
-                &world.fleet,
-                world.now,
-            )))
-        });
-        println!("  plan, {when:<52} {:10.3} ms", median(&plans));
-        slowest = slowest.max(median(&plans));
+    let mut measure_phase = |phase: &str, world: &World| {
+        slowest = slowest.max(measure_plan(phase, world, rounds));
     };
-    world.report();
-    plan("no live operation", &world);
-    world.begin();
-    plan("one live, its first step not dispatched yet", &world);
+    world.report_from_all_nodes();
+    measure_phase("no live operation", &world);
+    world.start_install();
+    measure_phase("one live, its first step not dispatched yet", &world);
     world.dispatch(StepKind::Stage);
-    plan("one live, no node has answered", &world);
-    let specs = times(3, || {
-        world
-            .state
-            .nodes
-            .keys()
-            .for_each(|id| drop(black_box(node_spec(&world.state, id))))
+    measure_phase("one live, no node has answered", &world);
+    let spec_times = time_calls(SPEC_ROUNDS, || {
+        for id in world.state.nodes.keys() {
+            black_box(node_spec(&world.state, id));
+        }
     });
-    world.answer(2);
-    plan("one live, half of the nodes have answered", &world);
-    world.answer(1);
-    plan("one live, all nodes have answered", &world);
+    world.report_from_every_nth_node(2);
+    measure_phase("one live, half of the nodes have answered", &world);
+    world.report_from_all_nodes();
+    measure_phase("one live, all nodes have answered", &world);
 
     report.check(
-        &what("`plan` in its slowest phase"),
+        &label("`plan` in its slowest phase"),
         slowest,
         "ms",
-        scaled(PLAN_MS),
+        scale_target(PLAN_MS, nodes),
     );
     report.check(
-        &what("`node_spec`"),
-        median(&specs) * 1000.0 / nodes as f64,
+        &label("`node_spec`"),
+        median(&spec_times) * 1000.0 / nodes as f64,
         "µs",
         Target::AtMost(SPEC_US),
     );
 }
 
-/// Calls `what` and returns the milliseconds of each call.
-fn times(rounds: usize, mut what: impl FnMut()) -> Vec<f64> {
-    let timed = |()| {
+/// Prints and returns the median milliseconds of `plan`.
+fn measure_plan(phase: &str, world: &World, rounds: usize) -> f64 {
+    let times = time_calls(rounds, || {
+        drop(black_box(rollout::plan(
+            &world.state,
+            &world.fleet,
+            world.now,
+        )));
+    });
+    println!("  plan, {phase:<52} {:10.3} ms", median(&times));
+    median(&times)
+}
+
+/// Calls `work` repeatedly and returns the milliseconds of each call.
+fn time_calls(rounds: usize, mut work: impl FnMut()) -> Vec<f64> {
+    let mut times = Vec::with_capacity(rounds);
+    for _ in 0..rounds {
         let start = Instant::now();
-        what();
-        millis(start.elapsed())
-    };
-    std::iter::repeat_n((), rounds).map(timed).collect()
+        work();
+        times.push(millis(start.elapsed()));
+    }
+    times
 }
 
 /// Builds the same state in a real member, to measure the product's own snapshots. Returns their median milliseconds.
-fn snapshot(world: &World, rounds: usize) -> f64 {
-    let temp = harness::directory("kctl-bench-plan-");
-    let took = harness::runtime().block_on(async {
+fn measure_snapshot(world: &World, rounds: usize) -> f64 {
+    let temp = harness::create_temp_dir("kctl-bench-plan-");
+    let times = harness::runtime().block_on(async {
         let members = [(
             1,
             MemberAddress {
@@ -124,33 +140,35 @@ fn snapshot(world: &World, rounds: usize) -> f64 {
         )];
         let mut config = ConsensusConfig::new(1, temp.path().join("m"), members.into());
         config.snapshot_every = u64::MAX;
-        let (consensus, _unserved) = Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
-            .await
-            .unwrap();
-        let mut led = consensus.watch_leadership();
-        led.wait_for(|l| l.is_leader).await.unwrap();
+        let (consensus, _raft_service) =
+            Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
+                .await
+                .unwrap();
+        let mut leadership = consensus.watch_leadership();
+        leadership.wait_for(|state| state.is_leader).await.unwrap();
         for commands in world::commands(world.nodes()) {
             for outcome in consensus.propose(commands).await.unwrap() {
                 outcome.unwrap();
             }
         }
-        let mut took = Vec::new();
+
+        let mut times = Vec::new();
         for round in 0..rounds {
             // Without a new entry there would be no new snapshot.
             consensus
-                .propose(vec![world::release(PLUGINS + 1 + round)])
+                .propose(vec![world::register_release(PLUGINS + 1 + round)])
                 .await
                 .unwrap();
             let start = Instant::now();
             consensus.snapshot().await.unwrap();
-            took.push(millis(start.elapsed()));
+            times.push(millis(start.elapsed()));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         consensus.shutdown().await;
-        took
+        times
     });
-    median(&took)
+    median(&times)
 }
 
 /// The time at which the simulated cluster starts.
-const EPOCH: Timestamp = Timestamp(1_000_000);
+const START_TIME: Timestamp = Timestamp(1_000_000);

@@ -1,4 +1,5 @@
-//! Resolves a plugin with two dependencies from a server as large as the public one, beside `luarocks install`.
+//! Measures how fast kctl resolves a plugin with two dependencies, compared with `luarocks install`.
+//! The rocks server is local, with a manifest as large as that of the public server.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -20,13 +21,13 @@ const VERSIONS: usize = 7;
 
 /// Measures `rounds` of each in turns, every one with an empty cache.
 pub fn run(report: &mut Report, rounds: usize) {
-    let directory = harness::directory("kctl-bench-rocks-");
+    let directory = harness::create_temp_dir("kctl-bench-rocks-");
     let lines = write_server(directory.path());
     let server = WebServer::start(directory.path(), None);
     let has_luarocks = Command::new("luarocks").arg("--version").output().is_ok();
 
-    let mut kctl = Vec::new();
-    let mut luarocks = Vec::new();
+    let mut kctl_times = Vec::new();
+    let mut luarocks_times = Vec::new();
     for _ in 0..=rounds {
         let pack = [
             "plugin",
@@ -36,7 +37,7 @@ pub fn run(report: &mut Report, rounds: usize) {
             "--rocks-server",
             &server.url,
         ];
-        kctl.push(measure(&kctl_binary(), &pack));
+        kctl_times.push(measure(&kctl_binary(), &pack));
         if has_luarocks {
             let install = [
                 "install",
@@ -46,15 +47,19 @@ pub fn run(report: &mut Report, rounds: usize) {
                 "--only-server",
                 &server.url,
             ];
-            luarocks.push(measure("luarocks".as_ref(), &install));
+            luarocks_times.push(measure("luarocks".as_ref(), &install));
         }
     }
 
     // The first round only warms the system's caches up.
     let what = format!("`kctl plugin pack NAME`, manifest of {lines} lines");
-    report.check(&what, median(&kctl[1..]), "ms", TARGET);
+    report.check(&what, median(&kctl_times[1..]), "ms", TARGET);
     if has_luarocks {
-        report.figure("`luarocks install NAME`", median(&luarocks[1..]), "ms");
+        report.figure(
+            "`luarocks install NAME`",
+            median(&luarocks_times[1..]),
+            "ms",
+        );
     }
 }
 
@@ -80,6 +85,8 @@ fn write_server(directory: &Path) -> usize {
         )
         .unwrap();
     }
+
+    // These rocks only make the manifest large; they have no files.
     for rock in 0..ROCKS {
         writeln!(manifest, "   [\"lua-resty-other-{rock}\"] = {{").unwrap();
         for version in 0..VERSIONS {
@@ -99,6 +106,7 @@ fn write_server(directory: &Path) -> usize {
     manifest.lines().count()
 }
 
+/// Runs a program with an empty home directory, and so without a cache. Returns its milliseconds.
 fn measure(program: &Path, args: &[&str]) -> f64 {
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(program);

@@ -7,107 +7,141 @@ mod load;
 
 use std::time::Duration;
 
-use load::{Kind, Load, LoadResult};
-
+use self::load::{Kind, Load, LoadResult};
 use crate::harness;
 use crate::harness::figures::median;
 use crate::harness::report::{Report, Target};
 
 /// What is compared with etcd.
 #[derive(Clone, Copy, Debug)]
-enum Measure {
+enum Metric {
     /// Operations a second.
     Rate,
     /// Median latency.
     Latency,
 }
 
-/// Kind of load, number of clients, and the target for the median ratio to etcd.
-const LOADS: [(Kind, usize, Measure, Target); 5] = [
-    (Kind::Write, 1, Measure::Latency, Target::AtMost(1.3)),
-    (Kind::Write, 16, Measure::Rate, Target::AtLeast(1.0)),
-    (Kind::Write, 64, Measure::Rate, Target::AtLeast(1.3)),
-    (
-        Kind::Write,
-        MOST_CLIENTS,
-        Measure::Rate,
-        Target::AtLeast(1.8),
-    ),
-    (Kind::Read, 64, Measure::Rate, Target::AtLeast(1.5)),
-];
-const MOST_CLIENTS: usize = 256;
+impl Metric {
+    fn values(self, rounds: &[LoadResult]) -> Vec<f64> {
+        rounds
+            .iter()
+            .map(|round| match self {
+                Self::Rate => round.rate,
+                Self::Latency => round.latency,
+            })
+            .collect()
+    }
+}
 
-/// Measures `rounds` of `seconds` of each load, or of those with a number of clients in `only`. Without etcd it measures only kctl.
-pub fn run(report: &mut Report, rounds: usize, seconds: f64, only: &[usize]) {
+/// A load, and the target for the median ratio of kctl to etcd under it.
+struct Case {
+    kind: Kind,
+    clients: usize,
+    metric: Metric,
+    target: Target,
+}
+
+const CASES: [Case; 5] = [
+    Case {
+        kind: Kind::Write,
+        clients: 1,
+        metric: Metric::Latency,
+        target: Target::AtMost(1.3),
+    },
+    Case {
+        kind: Kind::Write,
+        clients: 16,
+        metric: Metric::Rate,
+        target: Target::AtLeast(1.0),
+    },
+    Case {
+        kind: Kind::Write,
+        clients: 64,
+        metric: Metric::Rate,
+        target: Target::AtLeast(1.3),
+    },
+    Case {
+        kind: Kind::Write,
+        clients: MAX_CLIENTS,
+        metric: Metric::Rate,
+        target: Target::AtLeast(1.8),
+    },
+    Case {
+        kind: Kind::Read,
+        clients: 64,
+        metric: Metric::Rate,
+        target: Target::AtLeast(1.5),
+    },
+];
+const MAX_CLIENTS: usize = 256;
+
+/// Measures `rounds` of `seconds` of each load, or of those with a number of clients in `client_counts`. Without etcd it measures only kctl.
+pub fn run(report: &mut Report, rounds: usize, seconds: f64, client_counts: &[usize]) {
     harness::runtime().block_on(async {
-        let temp = harness::directory("kctl-bench-writes-");
-        let ours = kctl::Kctl::start(&temp.path().join("kctl"), MOST_CLIENTS).await;
+        let temp = harness::create_temp_dir("kctl-bench-writes-");
+        let kctl = kctl::Kctl::start(&temp.path().join("kctl"), MAX_CLIENTS).await;
         let etcd = etcd::Etcd::start(&temp.path().join("etcd"));
 
-        let asked = LOADS
-            .into_iter()
-            .filter(|(_, clients, ..)| only.is_empty() || only.contains(clients));
-        for (kind, clients, measure, target) in asked {
+        for case in CASES {
+            if !client_counts.is_empty() && !client_counts.contains(&case.clients) {
+                continue;
+            }
             let load = Load {
-                kind,
-                clients,
+                kind: case.kind,
+                clients: case.clients,
                 duration: Duration::from_secs_f64(seconds),
             };
-            let mut own = Vec::new();
-            let mut theirs = Vec::new();
+            let mut kctl_results = Vec::new();
+            let mut etcd_results = Vec::new();
             for round in 0..=rounds {
                 // Each goes first in every other round, so that other work of the machine affects both equally.
-                for first in [round % 2 == 0, round % 2 != 0] {
-                    if first {
-                        own.push(load.run(&ours).await);
-                    } else if let Some(etcd) = &etcd {
-                        theirs.push(load.run(etcd).await);
-                    }
+                let is_kctl_first = round % 2 == 0;
+                if is_kctl_first {
+                    kctl_results.push(load.run(&kctl).await);
+                }
+                if let Some(etcd) = &etcd {
+                    etcd_results.push(load.run(etcd).await);
+                }
+                if !is_kctl_first {
+                    kctl_results.push(load.run(&kctl).await);
                 }
             }
             // The first round of each only warms up caches.
-            record(report, &load, measure, target, &own[1..], theirs.get(1..));
+            record(report, &case, &kctl_results[1..], etcd_results.get(1..));
         }
     });
 }
 
 fn record(
     report: &mut Report,
-    load: &Load,
-    measure: Measure,
-    target: Target,
-    own: &[LoadResult],
-    theirs: Option<&[LoadResult]>,
+    case: &Case,
+    kctl_results: &[LoadResult],
+    etcd_results: Option<&[LoadResult]>,
 ) {
-    let values = |rounds: &[LoadResult]| -> Vec<f64> {
-        let value = |round: &LoadResult| match measure {
-            Measure::Rate => round.rate,
-            Measure::Latency => round.latency,
-        };
-        rounds.iter().map(value).collect()
-    };
-    let (what, unit) = match (load.kind, measure) {
-        (Kind::Write, Measure::Latency) => {
-            (format!("Latency of a write, {} client", load.clients), "ms")
+    let (what, unit) = match (case.kind, case.metric) {
+        (Kind::Write, Metric::Latency) => {
+            (format!("Latency of a write, {} client", case.clients), "ms")
         }
-        (Kind::Write, Measure::Rate) => (format!("Writes, {} clients", load.clients), "a second"),
+        (Kind::Write, Metric::Rate) => (format!("Writes, {} clients", case.clients), "a second"),
         (Kind::Read, _) => (
-            format!("Linearizable reads, {} clients", load.clients),
+            format!("Linearizable reads, {} clients", case.clients),
             "a second",
         ),
     };
 
-    let own = values(own);
-    let compared = format!("{what}: kctl ÷ etcd");
-    report.figure(&format!("{what}: kctl"), median(&own), unit);
-    let Some(theirs) = theirs.map(values) else {
-        return report.skip(&compared, "there is no etcd on the PATH");
+    let kctl_values = case.metric.values(kctl_results);
+    let ratio_label = format!("{what}: kctl ÷ etcd");
+    report.figure(&format!("{what}: kctl"), median(&kctl_values), unit);
+    let Some(etcd_results) = etcd_results else {
+        return report.skip(&ratio_label, "there is no etcd on the PATH");
     };
-    report.figure(&format!("{what}: etcd"), median(&theirs), unit);
-    let ratios: Vec<f64> = own
+
+    let etcd_values = case.metric.values(etcd_results);
+    report.figure(&format!("{what}: etcd"), median(&etcd_values), unit);
+    let ratios: Vec<f64> = kctl_values
         .iter()
-        .zip(&theirs)
-        .map(|(own, theirs)| own / theirs)
+        .zip(&etcd_values)
+        .map(|(kctl, etcd)| kctl / etcd)
         .collect();
-    report.check(&compared, median(&ratios), "×", target);
+    report.check(&ratio_label, median(&ratios), "×", case.target);
 }

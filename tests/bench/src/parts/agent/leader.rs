@@ -10,7 +10,7 @@ use kctl_control_plane::access::Acceptor;
 use kctl_net::tls::{Alpn, Keys, Material};
 use kctl_shared::proto::agent::agent_service_server::{AgentService, AgentServiceServer};
 use kctl_shared::proto::agent::{
-    self as pb, agent_message::Body as Up, control_message::Body as Down,
+    self as pb, agent_message::Body as FromAgent, control_message::Body as ToAgent,
 };
 use kctl_shared::proto::v1;
 use kctl_shared::proto::v1::artifact_service_server::{ArtifactService, ArtifactServiceServer};
@@ -28,13 +28,15 @@ pub const EPOCH: u64 = 1;
 
 pub struct ScriptedLeader {
     pub url: String,
+    /// A spec that is set here goes to the agent.
     pub spec: watch::Sender<Option<NodeSpec>>,
+    /// The agent's latest report.
     pub status: watch::Receiver<NodeStatus>,
     _tasks: JoinSet<()>,
 }
 
 impl ScriptedLeader {
-    /// `artifacts` are by digest.
+    /// Starts the server on loopback. `artifacts` maps digests to their bytes.
     pub async fn start(certificate: Material, artifacts: BTreeMap<String, Bytes>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -47,9 +49,11 @@ impl ScriptedLeader {
             .add_service(AgentServiceServer::new(Sessions { specs, reports }))
             .add_service(ArtifactServiceServer::new(Artifacts(artifacts)));
 
-        let (accepted, connections) = mpsc::channel(1);
+        let (connection_sender, connections) = mpsc::channel(1);
         let mut tasks = JoinSet::new();
-        tasks.spawn(async move { while accepted.send(acceptor.next().await).await.is_ok() {} });
+        tasks.spawn(
+            async move { while connection_sender.send(acceptor.next().await).await.is_ok() {} },
+        );
         let connections = ReceiverStream::new(connections).map(Ok::<_, std::io::Error>);
         tasks.spawn(async move { server.serve_with_incoming(connections).await.unwrap() });
         Self {
@@ -61,9 +65,9 @@ impl ScriptedLeader {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn unexpected<T>() -> Answer<T> {
+fn reject_call<T>() -> RpcResult<T> {
     Err(Status::unimplemented(
         "the specs of this benchmark do not need this method",
     ))
@@ -81,30 +85,31 @@ impl AgentService for Sessions {
     type FetchConfigsStream = BoxStream<pb::EntityChunk>;
     type BootArtifactStream = BoxStream<pb::EntityChunk>;
 
+    /// Welcomes the agent, then sends it each new spec and acknowledges its heartbeats.
     async fn session(
         &self,
-        r: Request<Streaming<pb::AgentMessage>>,
-    ) -> Answer<Self::SessionStream> {
+        request: Request<Streaming<pb::AgentMessage>>,
+    ) -> RpcResult<Self::SessionStream> {
         let reports = self.reports.clone();
-        let acks = r
+        let acks = request
             .into_inner()
             .filter_map(move |message| match message.ok()?.body? {
-                Up::Heartbeat(beat) => Some(Down::Ack(pb::Ack { seq: beat.seq })),
-                Up::Status(status) => {
+                FromAgent::Heartbeat(beat) => Some(ToAgent::Ack(pb::Ack { seq: beat.seq })),
+                FromAgent::Status(status) => {
                     reports.send_replace(status.try_into().unwrap());
                     None
                 }
-                Up::Hello(_) | Up::References(_) => None,
+                FromAgent::Hello(_) | FromAgent::References(_) => None,
             });
         let specs = WatchStream::new(self.specs.clone())
-            .filter_map(|spec| Some(Down::Spec((&spec?).into())));
+            .filter_map(|spec| Some(ToAgent::Spec((&spec?).into())));
 
         let welcome = pb::Welcome {
             epoch: EPOCH,
             heartbeat_ms: 2_000,
             ..pb::Welcome::default()
         };
-        let messages = tokio_stream::once(Down::Welcome(welcome)).chain(specs.merge(acks));
+        let messages = tokio_stream::once(ToAgent::Welcome(welcome)).chain(specs.merge(acks));
         Ok(Response::new(Box::pin(
             messages.map(|body| Ok(pb::ControlMessage { body: Some(body) })),
         )))
@@ -113,45 +118,51 @@ impl AgentService for Sessions {
     async fn save_entities(
         &self,
         _: Request<Streaming<pb::SaveEntitiesMessage>>,
-    ) -> Answer<pb::SaveEntitiesResponse> {
-        unexpected()
+    ) -> RpcResult<pb::SaveEntitiesResponse> {
+        reject_call()
     }
 
     async fn fetch_entities(
         &self,
         _: Request<pb::EntityWork>,
-    ) -> Answer<Self::FetchEntitiesStream> {
-        unexpected()
+    ) -> RpcResult<Self::FetchEntitiesStream> {
+        reject_call()
     }
 
-    async fn fetch_configs(&self, _: Request<pb::ConfigWork>) -> Answer<Self::FetchConfigsStream> {
-        unexpected()
+    async fn fetch_configs(
+        &self,
+        _: Request<pb::ConfigWork>,
+    ) -> RpcResult<Self::FetchConfigsStream> {
+        reject_call()
     }
 
     async fn answer_configs(
         &self,
         _: Request<Streaming<pb::ConfigAnswerMessage>>,
-    ) -> Answer<pb::ConfigAnswered> {
-        unexpected()
+    ) -> RpcResult<pb::ConfigAnswered> {
+        reject_call()
     }
 
-    async fn goodbye(&self, _: Request<pb::GoodbyeRequest>) -> Answer<pb::GoodbyeResponse> {
-        unexpected()
+    async fn goodbye(&self, _: Request<pb::GoodbyeRequest>) -> RpcResult<pb::GoodbyeResponse> {
+        reject_call()
     }
 
-    async fn boot_spec(&self, _: Request<pb::BootRequest>) -> Answer<pb::BootSpecResponse> {
-        unexpected()
+    async fn boot_spec(&self, _: Request<pb::BootRequest>) -> RpcResult<pb::BootSpecResponse> {
+        reject_call()
     }
 
     async fn report_failed_start(
         &self,
         _: Request<pb::FailedStartRequest>,
-    ) -> Answer<pb::FailedStartResponse> {
-        unexpected()
+    ) -> RpcResult<pb::FailedStartResponse> {
+        reject_call()
     }
 
-    async fn boot_artifact(&self, _: Request<pb::BootRequest>) -> Answer<Self::BootArtifactStream> {
-        unexpected()
+    async fn boot_artifact(
+        &self,
+        _: Request<pb::BootRequest>,
+    ) -> RpcResult<Self::BootArtifactStream> {
+        reject_call()
     }
 }
 
@@ -161,18 +172,24 @@ struct Artifacts(BTreeMap<String, Bytes>);
 impl ArtifactService for Artifacts {
     type DownloadStream = BoxStream<v1::Chunk>;
 
-    async fn download(&self, r: Request<v1::DownloadRequest>) -> Answer<Self::DownloadStream> {
-        let data = self.0[&r.get_ref().digest].to_vec();
+    async fn download(
+        &self,
+        request: Request<v1::DownloadRequest>,
+    ) -> RpcResult<Self::DownloadStream> {
+        let data = self.0[&request.get_ref().digest].to_vec();
         Ok(Response::new(Box::pin(tokio_stream::once(Ok(v1::Chunk {
             data,
         })))))
     }
 
-    async fn upload(&self, _: Request<Streaming<v1::UploadMessage>>) -> Answer<v1::UploadResponse> {
-        unexpected()
+    async fn upload(
+        &self,
+        _: Request<Streaming<v1::UploadMessage>>,
+    ) -> RpcResult<v1::UploadResponse> {
+        reject_call()
     }
 
-    async fn import(&self, _: Request<v1::ImportRequest>) -> Answer<v1::ImportResponse> {
-        unexpected()
+    async fn import(&self, _: Request<v1::ImportRequest>) -> RpcResult<v1::ImportResponse> {
+        reject_call()
     }
 }

@@ -1,15 +1,20 @@
-//! The changes of each round, and the times that they take.
+//! Splits the time of a change into Kong's commands and the gaps around them, and compares the
+//! agent with the baseline.
+//!
+//! ```text
+//! gap 0 | kong config parse | gap 1 | kong prepare | gap 2
+//! ```
 
 use std::time::Duration;
 
 use crate::harness::commands::{Kind, TimedCommand};
-use crate::harness::figures::{median, millis};
+use crate::harness::figures::{median_by, millis};
 use crate::harness::report::{Report, Target};
 
-/// Median time that the agent may take longer than the bare loop, in milliseconds.
+/// Median time that the agent may take longer than the baseline, in milliseconds.
 const TARGET: Target = Target::AtMost(50.0);
-/// Commands that the bare loop runs.
-const NEEDED: [Kind; 2] = [Kind::Parse, Kind::Prepare];
+/// The commands that the baseline runs.
+const BASELINE_COMMANDS: [Kind; 2] = [Kind::Parse, Kind::Prepare];
 /// Names of the gaps before, between and after these commands.
 const GAPS: [&str; 3] = [
     "before the trial (files)",
@@ -37,100 +42,108 @@ impl Change {
     }
 }
 
-/// One change, made by the agent or by the bare loop.
+/// The same change, measured once on each side.
+#[derive(Debug)]
+pub struct Round {
+    pub agent: Measurement,
+    pub baseline: Measurement,
+}
+
+/// The times of one change, in milliseconds.
 #[derive(Clone, Debug)]
 pub struct Measurement {
     pub total: f64,
-    /// Milliseconds in each of the bare loop's commands; `None` if it did not run.
+    /// The time in each of [`BASELINE_COMMANDS`]; `None` if it did not run.
     commands: [Option<f64>; 2],
     gaps: [f64; 3],
-    /// Additional commands.
-    more: Vec<Kind>,
+    extra_commands: Vec<Kind>,
 }
 
 impl Measurement {
-    pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
-        let mut since = from;
+    pub fn new(start: Duration, end: Duration, timed_commands: &[TimedCommand]) -> Self {
+        let mut gap_start = start;
         let mut commands = [None; 2];
         let mut gaps = [0.0; 3];
-        let mut more = Vec::new();
-        for command in ran {
+        let mut extra_commands = Vec::new();
+        for command in timed_commands {
             // Additional commands are work of the agent: their time counts as part of the gap in which they ran.
-            let Some(at) = NEEDED
+            let Some(index) = BASELINE_COMMANDS
                 .iter()
                 .position(|kind| *kind == command.kind)
-                .filter(|at| commands[*at].is_none())
+                .filter(|index| commands[*index].is_none())
             else {
-                more.push(command.kind);
+                extra_commands.push(command.kind);
                 continue;
             };
-            gaps[at] = millis(command.from.saturating_sub(since));
-            commands[at] = Some(millis(command.to - command.from));
-            since = command.to;
+            gaps[index] = millis(command.start.saturating_sub(gap_start));
+            commands[index] = Some(millis(command.end - command.start));
+            gap_start = command.end;
         }
-        gaps[NEEDED.len()] = millis(to.saturating_sub(since));
+        gaps[BASELINE_COMMANDS.len()] = millis(end.saturating_sub(gap_start));
         Self {
-            total: millis(to - from),
+            total: millis(end - start),
             commands,
             gaps,
-            more,
+            extra_commands,
         }
     }
 
-    fn in_commands(&self) -> f64 {
+    fn time_in_commands(&self) -> f64 {
         self.commands.iter().flatten().sum()
     }
 
     /// How much longer this took than `other`, without the commands that both ran.
-    fn beyond(&self, other: &Self) -> f64 {
-        let in_shared = self
-            .commands
-            .iter()
-            .zip(other.commands)
-            .filter_map(|(own, other)| Some((*own)? - other?));
-        self.total - other.total - in_shared.sum::<f64>()
+    fn overhead_over(&self, other: &Self) -> f64 {
+        let mut difference_in_commands = 0.0;
+        for times in self.commands.into_iter().zip(other.commands) {
+            if let (Some(own_time), Some(other_time)) = times {
+                difference_in_commands += own_time - other_time;
+            }
+        }
+        self.total - other.total - difference_in_commands
     }
 }
 
 /// Prints the times of all rounds of one change. Records what the agent adds.
-pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measurement)]) {
-    let all =
-        |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
-    let middle = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| median(&all(of));
-    let beyond = all(&|(agent, bare)| agent.beyond(bare));
+pub fn record(report: &mut Report, change: Change, rounds: &[Round]) {
     println!(
         "\n{change:?} ({} rounds), medians in ms            agent      bare      more",
         rounds.len()
     );
     println!(
         "  whole                                       {:9.1} {:9.1} {:9.1}",
-        middle(&|(a, _)| a.total),
-        middle(&|(_, b)| b.total),
-        middle(&|(a, b)| a.total - b.total)
+        median_by(rounds, |round| round.agent.total),
+        median_by(rounds, |round| round.baseline.total),
+        median_by(rounds, |round| round.agent.total - round.baseline.total)
     );
     println!(
         "  Kong's commands                             {:9.1} {:9.1}",
-        middle(&|(a, _)| a.in_commands()),
-        middle(&|(_, b)| b.in_commands())
+        median_by(rounds, |round| round.agent.time_in_commands()),
+        median_by(rounds, |round| round.baseline.time_in_commands())
     );
     for (n, gap) in GAPS.iter().enumerate() {
         println!(
             "  {gap:<43} {:9.1} {:9.1} {:9.1}",
-            middle(&|(a, _)| a.gaps[n]),
-            middle(&|(_, b)| b.gaps[n]),
-            middle(&|(a, b)| a.gaps[n] - b.gaps[n])
+            median_by(rounds, |round| round.agent.gaps[n]),
+            median_by(rounds, |round| round.baseline.gaps[n]),
+            median_by(rounds, |round| round.agent.gaps[n] - round.baseline.gaps[n])
         );
     }
-    let more: Vec<Kind> = rounds
+
+    let extra_commands: Vec<Kind> = rounds
         .iter()
-        .flat_map(|(agent, _)| agent.more.clone())
+        .flat_map(|round| round.agent.extra_commands.clone())
         .collect();
-    if !more.is_empty() {
-        println!("  the agent also ran, in {} rounds: {more:?}", rounds.len());
+    if !extra_commands.is_empty() {
+        println!(
+            "  the agent also ran, in {} rounds: {extra_commands:?}",
+            rounds.len()
+        );
     }
+
     report.check(
         &format!("{change:?}: time that the agent adds"),
-        median(&beyond),
+        median_by(rounds, |round| round.agent.overhead_over(&round.baseline)),
         "ms",
         TARGET,
     );

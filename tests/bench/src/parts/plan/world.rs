@@ -17,31 +17,32 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
-use kctl_tests::fleet::agents::{answers, kong};
+use kctl_tests::fleet::agents::{ready_kong, verified_statuses};
 
-use super::EPOCH;
+use super::START_TIME;
 use crate::harness::figures::millis;
 
 pub const PLUGINS: usize = 50;
 /// How many nodes register in one log entry.
-const JOINING: usize = 500;
+const NODES_PER_ENTRY: usize = 500;
 /// Files in a release.
-const FILES: usize = 10;
+const FILES_PER_RELEASE: usize = 10;
 
+/// The inputs of the leader's decisions: the replicated state, the agents' reports and the time.
 pub struct World {
     pub state: ClusterState,
     pub fleet: Fleet,
     pub now: Timestamp,
-    index: u64,
+    log_index: u64,
     nodes: usize,
-    took: BTreeMap<&'static str, Vec<f64>>,
+    apply_times: BTreeMap<&'static str, Vec<f64>>,
 }
 
 pub fn group() -> GroupName {
     GroupName::parse("default").unwrap()
 }
 
-fn node(number: usize) -> NodeId {
+fn node_id(number: usize) -> NodeId {
     NodeId::parse(&format!("gateway-{number:05}")).unwrap()
 }
 
@@ -49,11 +50,11 @@ fn digest(plugin: usize) -> Digest {
     Digest::of(format!("plugin {plugin}").as_bytes())
 }
 
-fn plugin(number: usize) -> PluginName {
+fn plugin_name(number: usize) -> PluginName {
     PluginName::parse(&format!("plugin-{number}")).unwrap()
 }
 
-pub fn release(number: usize) -> Command {
+pub fn register_release(number: usize) -> Command {
     let file = |n: usize| FileEntry {
         path: format!("kong/plugins/plugin-{number}/part{n}.lua"),
         sha256: Digest::of(format!("{number}.{n}").as_bytes()),
@@ -61,11 +62,11 @@ pub fn release(number: usize) -> Command {
     };
     Command::RegisterRelease {
         release: Release {
-            plugin: plugin(number),
+            plugin: plugin_name(number),
             version: "1.0.0".into(),
             digest: digest(number),
-            files: (0..FILES).map(file).collect(),
-            registered_at: EPOCH,
+            files: (0..FILES_PER_RELEASE).map(file).collect(),
+            registered_at: START_TIME,
             retained: false,
             signatures: Default::default(),
             origin: None,
@@ -76,9 +77,9 @@ pub fn release(number: usize) -> Command {
     }
 }
 
-fn join(number: usize) -> Command {
+fn register_node(number: usize) -> Command {
     Command::RegisterNode {
-        node: node(number),
+        node: node_id(number),
         group: group(),
         nonce: format!("{number:032x}"),
         boot: 1,
@@ -90,15 +91,16 @@ fn join(number: usize) -> Command {
     }
 }
 
-fn operation(number: usize, nodes: usize) -> Operation {
-    let nodes: Vec<_> = (0..nodes).map(node).collect();
+/// Builds the operation that installs plugin `number` on all nodes in one wave.
+fn install_operation(number: usize, nodes: usize) -> Operation {
+    let nodes: Vec<_> = (0..nodes).map(node_id).collect();
     let waves = vec!["100%".to_owned()];
     let steps = runbook::install(&ClusterState::default(), &nodes, &waves).unwrap();
     let id = format!("0195e3a8-0000-7000-8000-{number:012}");
     Operation {
         id: OperationId::new(&id),
         kind: OperationKind::Install,
-        plugin: plugin(number),
+        plugin: plugin_name(number),
         group: group(),
         target: Target::AllNodes,
         release: digest(number),
@@ -114,7 +116,7 @@ fn operation(number: usize, nodes: usize) -> Operation {
         request_id: id,
         request_body: "b".repeat(64),
         reason: String::new(),
-        created_at: EPOCH,
+        created_at: START_TIME,
         finished_at: None,
         phase: Phase::Pending,
         error: None,
@@ -140,37 +142,42 @@ fn operation(number: usize, nodes: usize) -> Operation {
 }
 
 fn dispatch(number: usize, nodes: usize, step: usize) -> Command {
-    let operation = operation(number, 0).id;
+    let operation = install_operation(number, 0).id;
     Command::Dispatch {
         operation,
         step,
-        nodes: (0..nodes).map(node).collect(),
+        nodes: (0..nodes).map(node_id).collect(),
     }
 }
 
 /// The log entries that lead to the state, created lazily.
 pub fn commands(nodes: usize) -> impl Iterator<Item = Vec<Command>> {
-    let joins = (0..nodes)
-        .step_by(JOINING)
-        .map(move |from| (from..nodes.min(from + JOINING)).map(join).collect());
-    let installs = (0..PLUGINS).flat_map(move |number| install(number, nodes));
+    let joins = (0..nodes).step_by(NODES_PER_ENTRY).map(move |from| {
+        (from..nodes.min(from + NODES_PER_ENTRY))
+            .map(register_node)
+            .collect()
+    });
+    let installs = (0..PLUGINS).flat_map(move |number| install_entries(number, nodes));
     joins.chain(installs)
 }
 
-fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
-    let started = operation(number, nodes);
-    let id = started.id.clone();
-    let steps = started.steps.len();
-    let begin = [
-        release(number),
+/// The log entries of one successful install, with one command each.
+fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
+    let operation = install_operation(number, nodes);
+    let id = operation.id.clone();
+    let steps = operation.steps.len();
+    let start_commands = [
+        register_release(number),
         Command::StartOperation {
-            operation: Box::new(started),
+            operation: Box::new(operation),
         },
     ];
-    let on_the_way = (0..steps).flat_map({
+    let step_commands = (0..steps).flat_map({
         let id = id.clone();
         move |step| {
-            let verdicts = (0..nodes).map(|n| (node(n), Verdict::Verified)).collect();
+            let verdicts = (0..nodes)
+                .map(|n| (node_id(n), Verdict::Verified))
+                .collect();
             let summary = format!("{nodes}/{nodes} nodes run it");
             [
                 dispatch(number, nodes, step),
@@ -194,14 +201,14 @@ fn install(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Command>> {
         phase: Phase::Succeeded,
         unserved: Default::default(),
     };
-    begin
+    start_commands
         .into_iter()
-        .chain(on_the_way)
+        .chain(step_commands)
         .chain([finish])
         .map(|command| vec![command])
 }
 
-fn name(command: &Command) -> &'static str {
+fn command_label(command: &Command) -> &'static str {
     match command {
         Command::RegisterNode { .. } => "RegisterNode",
         Command::RegisterRelease { .. } => "RegisterRelease",
@@ -220,10 +227,10 @@ impl World {
         let mut world = Self {
             state,
             fleet: Fleet::default(),
-            now: EPOCH,
-            index: 0,
+            now: START_TIME,
+            log_index: 0,
             nodes,
-            took: BTreeMap::new(),
+            apply_times: BTreeMap::new(),
         };
         for entry in commands(nodes) {
             world.apply(entry);
@@ -236,24 +243,24 @@ impl World {
     }
 
     /// The milliseconds that each kind of command took.
-    pub fn took(&self) -> impl Iterator<Item = (&'static str, &[f64])> {
-        self.took
+    pub fn apply_times(&self) -> impl Iterator<Item = (&'static str, &[f64])> {
+        self.apply_times
             .iter()
-            .map(|(name, took)| (*name, took.as_slice()))
+            .map(|(name, apply_times)| (*name, apply_times.as_slice()))
     }
 
     fn apply(&mut self, entry: Vec<Command>) {
-        self.index += 1;
+        self.log_index += 1;
         for (command, offset) in entry.into_iter().zip(0..) {
-            let name = name(&command);
-            let at = LogStamp {
-                index: self.index,
+            let name = command_label(&command);
+            let stamp = LogStamp {
+                index: self.log_index,
                 offset,
                 proposed_at: self.now,
             };
             let start = std::time::Instant::now();
-            apply(&mut self.state, at, command).unwrap();
-            self.took
+            apply(&mut self.state, stamp, command).unwrap();
+            self.apply_times
                 .entry(name)
                 .or_default()
                 .push(millis(start.elapsed()));
@@ -261,19 +268,19 @@ impl World {
     }
 
     /// All nodes report that they match their specs.
-    pub fn report(&mut self) {
-        self.answer(1);
+    pub fn report_from_all_nodes(&mut self) {
+        self.report_from_every_nth_node(1);
     }
 
     /// Every `nth` node reports that it matches its spec.
-    pub fn answer(&mut self, nth: usize) {
-        let mut alike = ReportInterner::default();
+    pub fn report_from_every_nth_node(&mut self, nth: usize) {
+        let mut interner = ReportInterner::default();
         for id in self.state.nodes.keys().step_by(nth) {
             let spec = node_spec(&self.state, id);
-            let plugins = alike.share(answers(&spec).into());
+            let plugins = interner.share(verified_statuses(&spec).into());
             let status = NodeStatus {
                 plugins,
-                kong: kong(),
+                kong: ready_kong(),
                 ..NodeStatus::default()
             };
             let report = AgentReport {
@@ -287,19 +294,19 @@ impl World {
     }
 
     /// Starts another install.
-    pub fn begin(&mut self) {
-        let started = operation(PLUGINS, self.nodes);
+    pub fn start_install(&mut self) {
+        let operation = install_operation(PLUGINS, self.nodes);
         self.apply(vec![
-            release(PLUGINS),
+            register_release(PLUGINS),
             Command::StartOperation {
-                operation: Box::new(started),
+                operation: Box::new(operation),
             },
         ]);
     }
 
     /// Dispatches all nodes in the step of that kind.
     pub fn dispatch(&mut self, kind: StepKind) {
-        let steps = &self.state.operations[&operation(PLUGINS, 0).id].steps;
+        let steps = &self.state.operations[&install_operation(PLUGINS, 0).id].steps;
         let step = steps.iter().position(|s| s.kind == kind).unwrap();
         self.apply(vec![dispatch(PLUGINS, self.nodes, step)]);
     }

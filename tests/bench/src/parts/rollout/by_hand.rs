@@ -1,4 +1,5 @@
-//! What people do without kctl, on one node after the other: the steps of Kong's guide, or only the signal.
+//! Changes a plugin without kctl, on one node after the other, as a baseline for a rollout.
+//! It either follows the steps of Kong's guide, or only sends the reload signal.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use serde_json::Value;
 use crate::harness::node::{Workers, master_pid};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The nodes of a development cluster, without their agents.
 #[derive(Debug)]
@@ -34,26 +35,15 @@ impl ByHand {
         for node in &self.nodes {
             let conf = text(node, "conf");
             let prefix = text(node, "prefix");
-            let place = self.cluster.temp().join(text(node, "id"));
-            assert!(
-                Command::new("cp")
-                    .arg("-rT")
-                    .arg(source)
-                    .arg(&place)
-                    .status()
-                    .unwrap()
-                    .success()
-            );
-
-            let old = fs::read_to_string(conf).unwrap();
-            let is_kept =
-                |line: &&str| !line.starts_with("plugins") && !line.starts_with("lua_package_path");
-            let kept: Vec<&str> = old.lines().filter(is_kept).collect();
-            let lines = format!(
-                "plugins = bundled,{name}\nlua_package_path = {}/?.lua;;",
-                place.display()
-            );
-            fs::write(conf, format!("{}\n{lines}\n", kept.join("\n"))).unwrap();
+            let plugin_dir = self.cluster.temp().join(text(node, "id"));
+            let copy_status = Command::new("cp")
+                .arg("-rT")
+                .arg(source)
+                .arg(&plugin_dir)
+                .status()
+                .unwrap();
+            assert!(copy_status.success());
+            enable_in_conf(conf, name, &plugin_dir);
 
             kong(node, &["prepare", "-c", conf, "-p", prefix]);
             self.reload(node, name, version, || {
@@ -70,14 +60,14 @@ impl ByHand {
         }
     }
 
-    /// Waits after `begin` until all workers are new and the Admin API names `version`.
-    fn reload(&self, node: &Value, name: &str, version: &str, begin: impl FnOnce()) {
+    /// Calls `trigger`, then waits until all workers are new and the Admin API names `version`.
+    fn reload(&self, node: &Value, name: &str, version: &str, trigger: impl FnOnce()) {
         let prefix = Path::new(text(node, "prefix"));
-        let old = Workers::of(prefix).serving;
-        begin();
+        let old_workers = Workers::of(prefix).serving;
+        trigger();
 
         let start = Instant::now();
-        while !Workers::of(prefix).replace(&old, old.len())
+        while !Workers::of(prefix).have_replaced(&old_workers, old_workers.len())
             || self.cluster.loaded(node, name).as_deref() != Some(version)
         {
             assert!(
@@ -85,7 +75,21 @@ impl ByHand {
                 "{} did not load {name} {version}",
                 prefix.display()
             );
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
+}
+
+/// Replaces the lines `plugins` and `lua_package_path` of a kong.conf.
+fn enable_in_conf(conf: &str, name: &str, plugin_dir: &Path) {
+    let old_conf = fs::read_to_string(conf).unwrap();
+    let other_lines: Vec<&str> = old_conf
+        .lines()
+        .filter(|line| !line.starts_with("plugins") && !line.starts_with("lua_package_path"))
+        .collect();
+    let lines = format!(
+        "plugins = bundled,{name}\nlua_package_path = {}/?.lua;;",
+        plugin_dir.display()
+    );
+    fs::write(conf, format!("{}\n{lines}\n", other_lines.join("\n"))).unwrap();
 }

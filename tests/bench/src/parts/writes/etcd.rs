@@ -1,4 +1,5 @@
-//! Three members of an unchanged etcd under load, with TLS to clients and between each other. A client's record is a key.
+//! The etcd side of the comparison: three unchanged members, with TLS to clients and between each
+//! other. Each client writes and reads a key of its own.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -10,15 +11,15 @@ use kctl_tests::fleet::members::TIMEOUTS;
 use kctl_tests::members::Members;
 use kctl_tests::resources::ChildGuard;
 use kctl_tests::wait::until_async;
-use pb::kv_client::KvClient;
-use pb::maintenance_client::MaintenanceClient;
-use pb::{PutRequest, RangeRequest, StatusRequest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Uri};
 
+use self::pb::kv_client::KvClient;
+use self::pb::maintenance_client::MaintenanceClient;
+use self::pb::{PutRequest, RangeRequest, StatusRequest};
 use super::load::{CONNECTIONS, Client, Store, value};
 use crate::harness::certificates;
 
@@ -30,7 +31,7 @@ mod pb {
 
 const MEMBERS: usize = 3;
 /// Without this flag, which old versions lack, etcd passes encrypted gRPC through a slower HTTP server.
-const HTTP_APART: &str = "--listen-client-http-urls";
+const SEPARATE_HTTP_FLAG: &str = "--listen-client-http-urls";
 
 #[derive(Debug)]
 pub struct Etcd {
@@ -40,23 +41,28 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts them; `None` if etcd is not on the PATH.
+    /// Starts the members; `None` if etcd is not on the PATH.
     pub fn start(dir: &Path) -> Option<Self> {
         let help = Command::new("etcd").arg("--help").output().ok()?;
-        let has_http_apart =
-            String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains(HTTP_APART);
+        let has_separate_http = String::from_utf8_lossy(&[help.stdout, help.stderr].concat())
+            .contains(SEPARATE_HTTP_FLAG);
         let authority = Authority::new(None).unwrap();
         let [cert, key, ca] =
             certificates::write(&certificates::issue(&authority, "member/1"), dir);
 
-        let free = Members::free_addresses(3 * MEMBERS);
-        let url = |kind: usize, n: usize| format!("https://{}", free[kind * MEMBERS + n]);
+        let client_addresses = Members::free_addresses(MEMBERS);
+        let peer_addresses = Members::free_addresses(MEMBERS);
+        let http_addresses = Members::free_addresses(MEMBERS);
         let cluster = (0..MEMBERS)
-            .map(|n| format!("m{n}={}", url(1, n)))
+            .map(|n| format!("m{n}=https://{}", peer_addresses[n]))
             .collect::<Vec<_>>()
             .join(",");
-        let start = |n: usize| {
-            let [client, peer, http] = [0, 1, 2].map(|kind| url(kind, n));
+
+        let mut members = Vec::new();
+        for n in 0..MEMBERS {
+            let client = format!("https://{}", client_addresses[n]);
+            let peer = format!("https://{}", peer_addresses[n]);
+            let http = format!("https://{}", http_addresses[n]);
             let mut command = Command::new("etcd");
             command
                 .arg("--name")
@@ -81,8 +87,8 @@ impl Etcd {
                 "--advertise-client-urls",
                 &client,
             ]);
-            if has_http_apart {
-                command.args([HTTP_APART, &http]);
+            if has_separate_http {
+                command.args([SEPARATE_HTTP_FLAG, &http]);
             }
             command
                 .arg("--cert-file")
@@ -98,26 +104,27 @@ impl Etcd {
                 .arg("--peer-trusted-ca-file")
                 .arg(&ca)
                 .arg("--peer-client-cert-auth");
-            ChildGuard::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
-        };
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+            members.push(ChildGuard::start(&mut command));
+        }
 
         let dialer = dialer(Arc::new(Tls::trusting(&authority)), false);
         Some(Self {
-            addresses: free[..MEMBERS].to_vec(),
+            addresses: client_addresses,
             dialer,
-            _members: (0..MEMBERS).map(start).collect(),
+            _members: members,
         })
     }
 
     async fn connect(&self, address: &str) -> Option<Channel> {
-        // The encryption is below the dialer.
+        // `Tls` already encrypts the connection, so the dialer must treat it as plain HTTP.
         self.dialer
             .connect(&format!("http://{address}"), TIMEOUTS)
             .await
             .ok()
     }
 
-    async fn leader(&self) -> Option<&str> {
+    async fn find_leader(&self) -> Option<&str> {
         for address in &self.addresses {
             let Some(channel) = self.connect(address).await else {
                 continue;
@@ -147,35 +154,33 @@ impl Etcd {
 }
 
 impl Store for Etcd {
-    type Client = KeyOwner;
+    type Client = EtcdClient;
 
-    async fn clients(&self, count: usize) -> Vec<KeyOwner> {
-        let leader = until_async("a leader of etcd that takes writes", || self.leader()).await;
+    async fn connect_clients(&self, count: usize) -> Vec<EtcdClient> {
+        let leader = until_async("a leader of etcd that takes writes", || self.find_leader()).await;
         let mut channels = Vec::new();
         for _ in 0..count.min(CONNECTIONS) {
             channels.push(self.connect(leader).await.unwrap());
         }
 
-        let client = |(number, channel): (usize, &Channel)| KeyOwner {
-            api: KvClient::new(channel.clone()),
-            key: format!("client-{number}").into(),
-            value: value().into(),
-        };
         (0..count)
-            .zip(channels.iter().cycle())
-            .map(client)
+            .map(|number| EtcdClient {
+                api: KvClient::new(channels[number % channels.len()].clone()),
+                key: format!("client-{number}").into(),
+                value: value().into(),
+            })
             .collect()
     }
 }
 
 #[derive(Debug)]
-pub struct KeyOwner {
+pub struct EtcdClient {
     api: KvClient<Channel>,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
-impl Client for KeyOwner {
+impl Client for EtcdClient {
     async fn write(&mut self) {
         self.api
             .put(PutRequest {
@@ -187,7 +192,7 @@ impl Client for KeyOwner {
     }
 
     async fn read(&mut self) {
-        let read = self
+        let response = self
             .api
             .range(RangeRequest {
                 key: self.key.clone(),
@@ -195,7 +200,7 @@ impl Client for KeyOwner {
             .await
             .unwrap()
             .into_inner();
-        assert_eq!(read.kvs[0].value, self.value);
+        assert_eq!(response.kvs[0].value, self.value);
     }
 }
 

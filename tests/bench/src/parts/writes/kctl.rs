@@ -1,5 +1,7 @@
-//! Three shipped members under load. A client's record is a node: it writes a hold with the value as its reason, and reads the
-//! node's view.
+//! The kctl side of the comparison: three members of the shipped executable.
+//!
+//! kctl has no key-value API, so each client uses a node as its record. A write puts the node on
+//! hold, with the value as the reason. A read gets the node's view, which shows that reason.
 
 use std::path::Path;
 
@@ -25,7 +27,7 @@ impl Kctl {
         let members = Members::start(&dir.join("members"), true);
         let leader = members.leader().await;
         let agents = Agents::start(nodes, &members, &dir.join("lua"));
-        agents.are_connected().await;
+        agents.wait_until_connected().await;
         agents.stop().await;
 
         let mut auth = AuthServiceClient::new(members.connect(&leader).await.unwrap());
@@ -36,18 +38,17 @@ impl Kctl {
                 name: "bench".into(),
                 ..Default::default()
             };
-            tokens.push(
-                Bearer::new(&auth.create_token(request).await.unwrap().into_inner().token).unwrap(),
-            );
+            let response = auth.create_token(request).await.unwrap().into_inner();
+            tokens.push(Bearer::new(&response.token).unwrap());
         }
         Self { members, tokens }
     }
 }
 
 impl Store for Kctl {
-    type Client = Operator;
+    type Client = KctlClient;
 
-    async fn clients(&self, count: usize) -> Vec<Operator> {
+    async fn connect_clients(&self, count: usize) -> Vec<KctlClient> {
         let leader = self.members.leader().await;
         let mut connections = Vec::new();
         for token in self.tokens.iter().take(count) {
@@ -59,34 +60,32 @@ impl Store for Kctl {
             );
         }
 
-        let client = |(number, connection): (usize, &Connection)| Operator {
-            api: NodeServiceClient::new(connection.clone()),
-            node: node_name(number),
-            reason: value(),
-            drains: false,
-        };
         (0..count)
-            .zip(connections.iter().cycle())
-            .map(client)
+            .map(|number| KctlClient {
+                api: NodeServiceClient::new(connections[number % connections.len()].clone()),
+                node: node_name(number),
+                reason: value(),
+                is_draining: false,
+            })
             .collect()
     }
 }
 
 #[derive(Debug)]
-pub struct Operator {
+pub struct KctlClient {
     api: NodeServiceClient<Connection>,
     node: String,
     reason: String,
     /// Alternates, because a repeated hold would change nothing and add no audit record.
-    drains: bool,
+    is_draining: bool,
 }
 
-impl Client for Operator {
+impl Client for KctlClient {
     async fn write(&mut self) {
-        self.drains = !self.drains;
+        self.is_draining = !self.is_draining;
         let request = HoldNodesRequest {
             nodes: vec![self.node.clone()],
-            what: if self.drains { "drain" } else { "hold" }.into(),
+            what: if self.is_draining { "drain" } else { "hold" }.into(),
             reason: self.reason.clone(),
             dry_run: false,
         };

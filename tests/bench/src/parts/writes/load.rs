@@ -1,4 +1,5 @@
-//! Clients that send their next request as soon as the last one is answered.
+//! Generates the load for kctl and etcd alike, and measures rate and latency. Each client sends its
+//! next request as soon as the last one is answered.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,10 @@ pub trait Store {
     type Client: Client;
 
     /// Connects `count` clients to the leader, over at most [`CONNECTIONS`] connections.
-    async fn clients(&self, count: usize) -> Vec<Self::Client>;
+    async fn connect_clients(&self, count: usize) -> Vec<Self::Client>;
 }
 
-/// Has a record of its own. Both methods panic if the request fails.
+/// A client that writes and reads a record of its own. Both methods panic if the request fails.
 pub trait Client: Send + 'static {
     fn write(&mut self) -> impl Future<Output = ()> + Send;
 
@@ -56,39 +57,37 @@ pub struct LoadResult {
 impl Load {
     pub async fn run(self, store: &impl Store) -> LoadResult {
         // One write each is not measured. It gives the record a known value.
-        let prepare = |mut client| async move {
-            Client::write(&mut client).await;
-            client
-        };
-        let prepared: JoinSet<_> = store
-            .clients(self.clients)
-            .await
-            .into_iter()
-            .map(prepare)
-            .collect();
-        let clients = prepared.join_all().await;
+        let mut first_writes = JoinSet::new();
+        for mut client in store.connect_clients(self.clients).await {
+            first_writes.spawn(async move {
+                client.write().await;
+                client
+            });
+        }
+        let clients = first_writes.join_all().await;
 
         let start = Instant::now();
-        let running: JoinSet<_> = clients
+        let tasks: JoinSet<_> = clients
             .into_iter()
-            .map(|client| self.repeat(client, start))
+            .map(|client| self.run_client(client, start))
             .collect();
-        let latencies: Vec<f64> = running.join_all().await.into_iter().flatten().collect();
+        let latencies: Vec<f64> = tasks.join_all().await.into_iter().flatten().collect();
         LoadResult {
             rate: latencies.len() as f64 / start.elapsed().as_secs_f64(),
             latency: median(&latencies),
         }
     }
 
-    async fn repeat(self, mut client: impl Client, start: Instant) -> Vec<f64> {
+    /// Sends requests until the round is over. Returns the milliseconds of each.
+    async fn run_client(self, mut client: impl Client, start: Instant) -> Vec<f64> {
         let mut latencies = Vec::new();
         while start.elapsed() < self.duration {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             match self.kind {
                 Kind::Write => client.write().await,
                 Kind::Read => client.read().await,
             }
-            latencies.push(millis(asked.elapsed()));
+            latencies.push(millis(sent_at.elapsed()));
         }
         latencies
     }

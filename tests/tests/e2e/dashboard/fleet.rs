@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use kctl_tests::bench::fanout::agent::Agents;
-use kctl_tests::bench::fanout::members::Members;
 use kctl_tests::cluster::{KctlOutput, get, kctl_binary};
 use kctl_tests::dice::number;
+use kctl_tests::fleet::agents::Agents;
+use kctl_tests::fleet::members::Members;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 

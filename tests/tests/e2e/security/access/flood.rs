@@ -7,8 +7,8 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use kctl_control_plane::access::ANONYMOUS;
-use kctl_tests::bench::process::raise_open_files;
 use kctl_tests::cluster::Cluster;
+use kctl_tests::resources::raise_open_files;
 use kctl_tests::wait::within;
 
 /// The first byte of a TLS handshake record.

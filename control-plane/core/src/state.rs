@@ -7,17 +7,14 @@ pub mod access;
 pub mod audit;
 pub mod batch;
 pub mod churn;
-pub mod command;
 pub mod configs;
 pub mod ephemeral;
 pub mod invariants;
 pub mod maintenance;
 pub mod members;
-pub mod model;
-pub mod operation;
 pub mod rejections;
 pub mod sealing;
-pub mod window;
+pub mod stored;
 
 mod catalogue;
 mod entities;
@@ -42,6 +39,7 @@ pub use model::{ClusterState, SealingKey};
 pub use pin::not_pinned;
 pub use registration::presented;
 pub use restored::restored;
+pub use stored::{command, model, operation, window};
 
 /// Applies one committed command. All guards are checked here, not only before proposing: if the state has changed in
 /// between, the command is rejected.

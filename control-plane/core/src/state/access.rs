@@ -14,145 +14,26 @@
 mod change;
 mod holders;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::str::FromStr;
-
-use kctl_shared::certificate::{Subject, UNLIMITED_USES};
+use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::name::GroupName;
+use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
-use kctl_shared::{plural, word_enum};
-use serde::{Deserialize, Serialize};
 
-pub use change::AccessChange;
 pub(super) use change::{change, is_so};
 pub use holders::{check_agent, check_holder};
 
 use super::command::Rejection;
 use super::model::ClusterState;
+pub use super::stored::access::{
+    Access, Admission, Role, SealedAuthority, TokenPurpose, TokenRecord,
+};
+pub use super::stored::access_change::AccessChange;
 
 /// Most valid tokens at once.
 pub const MAX_TOKENS: usize = 10_000;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Access {
-    /// Requests need credentials.
-    pub required: bool,
-    /// Oldest first. The newest one issues certificates, and those of all are accepted.
-    pub authorities: Vec<SealedAuthority>,
-    /// By their public id.
-    pub tokens: BTreeMap<String, TokenRecord>,
-    /// The last join of each node.
-    pub admitted: BTreeMap<NodeId, Admission>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
-    /// The group that the token was for.
-    pub group: GroupName,
-    /// See [`kctl_shared::certificate::Holder::installation`].
-    pub installation: Option<Digest>,
-}
-
-/// A certificate authority. Its key is sealed like saved plugin configurations.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedAuthority {
-    /// PEM.
-    pub certificate: String,
-    /// PEM: see `kctl_net::tls::Authority::cross`.
-    pub cross: String,
-    pub key: Vec<u8>,
-    pub since: Timestamp,
-}
-
-word_enum! {
-    /// What a person or script may do. Each role may do what the ones before it may.
-    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
-    pub enum Role {
-        /// Read everything except secrets.
-        Viewer = "viewer",
-        /// Change plugins, their configurations, and nodes.
-        Operator = "operator",
-        /// Also change members, tokens and who may sign plugins, and read backups.
-        Admin = "admin",
-    }
-}
-
-impl FromStr for Role {
-    type Err = Fault;
-
-    fn from_str(text: &str) -> Result<Self, Fault> {
-        Self::parse(text).ok_or_else(|| {
-            Fault::new(Code::ROLE_UNKNOWN, format!("there is no role {text:?}"))
-                .hint("use viewer, operator or admin")
-        })
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TokenPurpose {
-    /// Requests of a person or script. With a group, changes are limited to that group.
-    Requests {
-        role: Role,
-        group: Option<GroupName>,
-        /// It is exchanged for another one at the first login.
-        once: bool,
-    },
-    /// Certificates for new nodes of a group. `uses` may be [`UNLIMITED_USES`].
-    Nodes { group: GroupName, uses: u32 },
-    /// Certificates for new members.
-    Members { uses: u32 },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TokenRecord {
-    /// Hash of the secret.
-    pub hash: Digest,
-    pub purpose: TokenPurpose,
-    /// What its creator calls it; the audit log shows it as the author of changes.
-    pub name: String,
-    pub created_at: Timestamp,
-    pub expires_at: Timestamp,
-    pub revoked: bool,
-    /// Hashes of the requests that got a certificate for it: key, subject and installation.
-    pub keys: BTreeSet<Digest>,
-    /// How many certificates a token without a limit gave. It keeps no `keys`, which would grow for ever.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub joins: Option<u32>,
-}
-
-impl fmt::Display for TokenPurpose {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Requests {
-                role, group: None, ..
-            } => write!(f, "{role}"),
-            Self::Requests {
-                role,
-                group: Some(group),
-                ..
-            } => write!(f, "{role} of group {group}"),
-            Self::Nodes {
-                group,
-                uses: UNLIMITED_USES,
-            } => write!(f, "join as a node of group {group}"),
-            Self::Nodes { group, uses } => {
-                write!(
-                    f,
-                    "join as a node of group {group}, {}",
-                    plural::count(uses, "time")
-                )
-            }
-            Self::Members { uses } => {
-                write!(f, "join as a member, {}", plural::count(uses, "time"))
-            }
-        }
-    }
-}
 
 impl Access {
     /// The token with this id and secret, if it counts at `now`.
@@ -205,55 +86,6 @@ impl Access {
 }
 
 impl TokenRecord {
-    pub fn new(
-        hash: Digest,
-        purpose: TokenPurpose,
-        name: String,
-        created_at: Timestamp,
-        ttl_ms: u64,
-    ) -> Self {
-        let expires_at = created_at.plus_ms(ttl_ms);
-        Self {
-            hash,
-            purpose,
-            name,
-            created_at,
-            expires_at,
-            revoked: false,
-            keys: BTreeSet::new(),
-            joins: None,
-        }
-    }
-
-    /// Whether it is neither revoked nor expired.
-    pub fn is_valid(&self, now: Timestamp) -> bool {
-        !self.revoked && self.expires_at > now
-    }
-
-    fn is_unlimited(&self) -> bool {
-        matches!(
-            self.purpose,
-            TokenPurpose::Nodes {
-                uses: UNLIMITED_USES,
-                ..
-            }
-        )
-    }
-
-    /// How many machines have joined with it.
-    pub fn used(&self) -> u32 {
-        self.joins
-            .unwrap_or_else(|| u32::try_from(self.keys.len()).unwrap_or(u32::MAX))
-    }
-
-    fn count_use(&mut self, key: Digest) {
-        if self.is_unlimited() {
-            self.joins = Some(self.used().saturating_add(1));
-        } else {
-            self.keys.insert(key);
-        }
-    }
-
     /// Checks that the token would let another node join `group`.
     ///
     /// # Errors

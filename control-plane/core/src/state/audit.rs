@@ -8,46 +8,24 @@
 //!
 //! Every member computes the chain itself. So a text here may change only with a new feature level.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_shared::audit::{GENESIS, Record, Subject};
-use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
-use serde::{Deserialize, Serialize};
 
 use super::access::AccessChange;
 use super::command::{Command, LogStamp};
 use super::model::{ClusterState, Node};
 use super::operation::{Operation, Verdict};
+pub use super::stored::audit::Audit;
 
 /// How many records the state keeps; about as many as a person reads.
 pub const KEPT: usize = 2_000;
 /// The author of changes that the control plane decides by itself.
 pub const CONTROL_PLANE: &str = "control-plane";
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Audit {
-    /// Number of all records ever made.
-    pub count: u64,
-    /// Hash of the newest one.
-    pub head: Digest,
-    /// Oldest first, at most [`KEPT`].
-    pub recent: VecDeque<Arc<Record>>,
-}
-
-impl Default for Audit {
-    fn default() -> Self {
-        Self {
-            count: 0,
-            head: GENESIS,
-            recent: VecDeque::new(),
-        }
-    }
-}
 
 /// The content of a record without its position and time.
 #[derive(Clone, Debug, Default)]

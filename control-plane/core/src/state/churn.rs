@@ -3,13 +3,11 @@
 //! A node that has gone proves nothing: the new release may have killed it. So its entries leave the open steps, a wave that
 //! becomes empty gets another node, and an install passes no barrier on the word of nodes that no longer exist.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
-use serde::{Deserialize, Serialize};
 
 use super::command::LogStamp;
 use super::maintenance;
@@ -17,47 +15,7 @@ use super::model::{ClusterState, Node};
 use super::operation::{
     Excuse, NodeStep, Operation, OperationKind, Phase, Step, StepKind, Verdict,
 };
-
-/// What happened to the ephemeral nodes of an operation.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Churn {
-    /// Nodes that finished steps name, but that have gone since.
-    pub departed: BTreeSet<NodeId>,
-    /// Nodes that went without being asked to, after the wave in this step told them to load the release.
-    pub vanished: Vec<(usize, NodeId)>,
-    /// Absent nodes that the operation had not reached when it succeeded.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub absent: BTreeSet<NodeId>,
-}
-
-/// Why an ephemeral node has gone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Departure {
-    /// Its Kong was asked to end.
-    Stopped,
-    /// Its Kong ended by itself, or was killed.
-    Crashed,
-    Silent,
-    /// Another start took its name.
-    Replaced,
-}
-
-impl Operation {
-    pub fn has_departed(&self, node: &NodeId) -> bool {
-        self.churn
-            .as_ref()
-            .is_some_and(|churn| churn.departed.contains(node))
-    }
-
-    /// The nodes that vanished in the current wave.
-    pub fn vanished(&self) -> Vec<&NodeId> {
-        let all = self.churn.iter().flat_map(|churn| &churn.vanished);
-        all.filter(|(step, _)| *step == self.cursor)
-            .map(|(_, node)| node)
-            .collect()
-    }
-}
+pub use super::stored::churn::{Churn, Departure};
 
 /// Takes the node out of the operations of its group. Does nothing for an unknown node.
 pub(super) fn depart(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departure) {

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{Finishing, SecretFields};
 use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
@@ -16,123 +15,15 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::{Operation, OperationKind, Phase, RequestKey, StepKind, TrafficCheck};
+use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::rejections::{outdated, unknown_group};
+pub use super::stored::configs::{ConfigRevision, Configs, RevisionWatch, WatchOutcome};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
 const KEPT: usize = 20;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Configs {
-    /// Oldest first. The newest is what Kong should have.
-    pub revisions: Vec<ConfigRevision>,
-    /// The only node that may write configurations to Kong, and the grant for its task.
-    pub applier: Option<(NodeId, Grant)>,
-    /// Undo what others change in these configurations. Otherwise such drift is only reported.
-    pub heal: bool,
-    /// For nodes without a database: every node writes the configurations into its own declarative file.
-    #[serde(default)]
-    pub in_files: bool,
-    /// Secret fields that the plugins' schemas do not mark.
-    #[serde(default)]
-    pub secrets: SecretFields,
-    /// When each node last restored configurations, as far as the audit log has it.
-    #[serde(default)]
-    pub healed: BTreeMap<NodeId, Timestamp>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub finishing: Finishing,
-    /// When a plugin that these revisions configure was last installed anew after a removal. The plugin's history tells
-    /// that only until its next removal, or until it is trimmed.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub reinstalled: BTreeMap<String, Timestamp>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConfigRevision {
-    /// From 1, never used again.
-    pub number: u32,
-    /// The sealed set of configurations.
-    pub set: Digest,
-    pub count: u32,
-    /// The plugins that the set configures.
-    pub plugins: BTreeSet<String>,
-    /// What changed, such as "2 created, 1 deleted".
-    pub summary: String,
-    /// The revision that this one restores.
-    pub undo_to: Option<u32>,
-    pub request: RequestKey,
-    pub reason: String,
-    pub at: Timestamp,
-    /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its messages.
-    pub applied: Option<BTreeMap<String, Failure>>,
-    /// `None` below feature level 4.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watch: Option<RevisionWatch>,
-}
-
-/// The watch of a revision on traffic.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RevisionWatch {
-    pub check: TrafficCheck,
-    /// Since when Kong has the revision.
-    pub written_at: Option<Timestamp>,
-    pub outcome: Option<WatchOutcome>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WatchOutcome {
-    /// What was checked, and what could not be.
-    pub checked: String,
-    /// Clients are served worse, in a way that may be intended.
-    pub is_worse: bool,
-    /// Why the leader undoes the revision.
-    pub harm: Option<Failure>,
-    /// Why it has given that up.
-    pub undo_failure: Option<Failure>,
-}
-
-impl ConfigRevision {
-    pub fn outcome(&self) -> Option<&WatchOutcome> {
-        self.watch.as_ref()?.outcome.as_ref()
-    }
-
-    /// Whether Kong has the revision, but its watch has no outcome yet, or its undo is due.
-    pub fn is_watched(&self) -> bool {
-        self.applied.is_some()
-            && self.watch.is_some()
-            && (self.outcome().is_none() || self.undo_due().is_some())
-    }
-
-    /// The harm for which the leader has to undo this revision, if it is the newest.
-    pub fn undo_due(&self) -> Option<&Failure> {
-        self.outcome()
-            .filter(|outcome| outcome.undo_failure.is_none())?
-            .harm
-            .as_ref()
-    }
-}
-
-impl Configs {
-    pub fn newest(&self) -> Option<&ConfigRevision> {
-        self.revisions.last()
-    }
-
-    /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no more comparisons.
-    pub fn current(&self) -> Option<&ConfigRevision> {
-        self.newest().filter(|r| r.count > 0 || r.applied.is_none())
-    }
-
-    /// Whether an answer to `grant` is about the present task.
-    fn answers(&self, grant: Grant) -> bool {
-        self.applier
-            .as_ref()
-            .is_some_and(|(_, present)| *present == grant)
-    }
-}
 
 /// The plugins of the newest revision whose configurations must be left alone.
 pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::Grant;
-use serde::{Deserialize, Serialize};
 
 use super::churn::{self, Departure};
 use super::command::{Event, LogStamp, Rejection};
@@ -24,52 +23,8 @@ use super::model::{ClusterState, Ephemeral, NodeFacts};
 use super::operation::{OperationKind, StepKind};
 use super::registration;
 use super::rejections::outdated;
+pub use super::stored::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::desired::node_spec;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EphemeralChange {
-    /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero if it has none.
-    Arrive {
-        agent: EphemeralAgent,
-        facts: NodeFacts,
-        replaces: Grant,
-    },
-    /// Operations go on without the silent node.
-    Excuse {
-        start: AgentStart,
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        is_absent: bool,
-    },
-    /// The node said goodbye, or was silent for too long.
-    Forget { start: AgentStart, cause: Departure },
-}
-
-/// What the agent of an ephemeral node says about itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EphemeralAgent {
-    pub group: GroupName,
-    pub start: AgentStart,
-    pub forget_after_ms: u64,
-    /// Plugins whose files kctl put on the node, or is about to.
-    pub plugins: BTreeSet<PluginName>,
-}
-
-/// One start of one installation of an agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AgentStart {
-    pub nonce: String,
-    pub boot: u64,
-}
-
-impl EphemeralChange {
-    pub fn verb(&self) -> &'static str {
-        match self {
-            Self::Arrive { .. } => "node.arrive",
-            Self::Excuse { .. } => "node.excuse",
-            Self::Forget { .. } => "node.forget",
-        }
-    }
-}
 
 pub(super) fn change(
     state: &mut ClusterState,

@@ -3,52 +3,17 @@
 //! Undo is an install that the leader expands from a revision, followed by *attach* if the newest removal saved
 //! entities. Pins and downgrades are checked when an operation starts, not when it rolls back.
 
-use std::collections::BTreeMap;
-
-use kctl_shared::digest::Digest;
-use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::operation_id::OperationId;
-use kctl_shared::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::command::LogStamp;
-use super::model::{Group, Target};
+use super::model::Group;
 use super::operation::{Operation, OperationKind};
+pub use super::stored::history::Revision;
 
 /// Revisions of one plugin that are kept; the oldest go first.
 pub const KEPT_REVISIONS: usize = 20;
 /// How many plugins of a group keep a history. Beyond that, the plugin that was removed first is forgotten first.
 pub const KEPT_HISTORIES: usize = 500;
-
-/// The result of a successful operation on a plugin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
-    /// From 1, never used again for the same plugin while any of its history is kept.
-    pub number: u32,
-    pub kind: OperationKind,
-    /// The revision that this one brought back.
-    pub undo_to: Option<u32>,
-    /// Of a removal: what was removed.
-    pub release: Digest,
-    pub version: String,
-    pub method: Method,
-    pub set_nginx: bool,
-    pub target: Target,
-    pub at: Timestamp,
-    pub operation: OperationId,
-    pub reason: String,
-    /// Entities that the removal deleted (id to "scope target"), and the artifacts that hold them complete. Empty once
-    /// a newer revision exists.
-    pub entities: BTreeMap<String, String>,
-    pub saved: Vec<Digest>,
-}
-
-impl Revision {
-    pub fn is_removal(&self) -> bool {
-        self.kind == OperationKind::Remove
-    }
-}
 
 /// Adds the revision of an `operation` that has succeeded.
 pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {

@@ -7,72 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use serde::{Deserialize, Serialize};
 
 use super::audit::{AuditDraft, CONTROL_PLANE, list};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
+pub use super::stored::members::{Member, MemberAddress, MemberState};
 
 /// Most members at once, including those that are joining or leaving: five, and two more while members are replaced.
 pub const MAX_MEMBERS: usize = 7;
-
-/// The URLs of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberAddress {
-    pub raft: String,
-    pub grpc: String,
-    pub http: String,
-    /// Set for the first members of a cluster. Their log entry has no time, so the audit log records them with the
-    /// first change. Clusters from before this field have a record with the time 0, and keep it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub founding: bool,
-}
-
-impl MemberAddress {
-    /// The same addresses with TLS.
-    #[must_use]
-    pub fn encrypted(self) -> Self {
-        let encrypt = |url: String| match url.strip_prefix("http://") {
-            Some(rest) => format!("https://{rest}"),
-            None => url,
-        };
-        let Self {
-            raft,
-            grpc,
-            http,
-            founding,
-        } = self;
-        Self {
-            raft: encrypt(raft),
-            grpc: encrypt(grpc),
-            http: encrypt(http),
-            founding,
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    pub address: MemberAddress,
-    pub standing: MemberState,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberState {
-    /// Admitted; becomes a voter once it has the log and the artifacts.
-    Joining,
-    Voter,
-    /// Is being removed.
-    Leaving,
-    /// Permanently removed.
-    Removed,
-}
-
-impl Member {
-    pub fn is_wanted(&self) -> bool {
-        matches!(self.standing, MemberState::Joining | MemberState::Voter)
-    }
-}
 
 pub(super) fn admit(
     state: &mut ClusterState,

@@ -2,19 +2,10 @@
 //!
 //! A new key encrypts the former keys. So stored data does not change, and members need only the new key.
 
-use serde::{Deserialize, Serialize};
-
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
 use super::rejections::outdated;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealing {
-    /// The public id of the key.
-    pub key: String,
-    /// The former keys, each sealed with that one.
-    pub former: Vec<Vec<u8>>,
-}
+pub use super::stored::sealing::Sealing;
 
 /// `replaces` and `minted` say which keys the proposer saw. Data of any other key would be lost.
 pub(super) fn change(

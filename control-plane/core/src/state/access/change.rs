@@ -2,12 +2,9 @@
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
-use serde::{Deserialize, Serialize};
 
-use super::{Admission, MAX_TOKENS, SealedAuthority, TokenPurpose, TokenRecord, not_secured};
+use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::rejections::outdated;
@@ -16,96 +13,6 @@ use crate::state::rejections::outdated;
 const RESERVED: usize = 100;
 /// How long ended tokens are kept. A script that still uses one gets an error that says what happened to it.
 const KEPT_MS: u64 = 7 * 86_400_000;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AccessChange {
-    /// Begins to use certificates. `token` is the first administrator's. If credentials are not `required` yet, plain connections
-    /// are accepted until [`Self::Require`].
-    Secure {
-        authority: Option<SealedAuthority>,
-        id: String,
-        token: TokenRecord,
-        required: bool,
-    },
-    /// Rejects plain connections and requests without credentials from now on.
-    Require,
-    CreateToken {
-        id: String,
-        token: TokenRecord,
-    },
-    /// Revokes the token `used` and creates another, so that of two logins with it only one succeeds.
-    ExchangeToken {
-        used: String,
-        id: String,
-        token: TokenRecord,
-    },
-    RevokeToken {
-        id: String,
-    },
-    /// Uses a token for the certificate of a key.
-    Redeem {
-        id: String,
-        hash: Digest,
-        subject: String,
-        installation: Option<Digest>,
-        key: Digest,
-    },
-    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so it needs no [`Admission`].
-    RedeemEphemeral {
-        id: String,
-        hash: Digest,
-        node: NodeId,
-        group: GroupName,
-        key: Digest,
-    },
-    AddAuthority {
-        authority: SealedAuthority,
-    },
-    /// Accepts only certificates of the newest authority.
-    RetireAuthorities,
-}
-
-impl AccessChange {
-    /// Whether the change needs members that know ephemeral nodes and their tokens.
-    pub(in crate::state) fn is_for_ephemeral_nodes(&self) -> bool {
-        match self {
-            Self::CreateToken { token, .. } => token.is_unlimited(),
-            other => matches!(other, Self::RedeemEphemeral { .. }),
-        }
-    }
-
-    pub(in crate::state) fn verb(&self) -> &'static str {
-        match self {
-            Self::Secure { .. } => "access.secure",
-            Self::Require => "access.require",
-            Self::CreateToken { .. } => "token.create",
-            Self::ExchangeToken { .. } => "token.exchange",
-            Self::RevokeToken { .. } => "token.revoke",
-            Self::Redeem { .. } | Self::RedeemEphemeral { .. } => "token.use",
-            Self::AddAuthority { .. } => "authority.add",
-            Self::RetireAuthorities => "authority.retire",
-        }
-    }
-
-    pub(in crate::state) fn detail(&self, level: Level) -> String {
-        match self {
-            Self::Secure { id, token, .. }
-            | Self::CreateToken { id, token }
-            | Self::ExchangeToken { id, token, .. } => {
-                let mut purpose = token.purpose.to_string();
-                // Members of earlier levels hash the plural, whatever the number.
-                if level < Level::FOUR && purpose.ends_with(", 1 time") {
-                    purpose.push('s');
-                }
-                format!("{id}: {purpose}, until {}", token.expires_at)
-            }
-            Self::RevokeToken { id } => id.clone(),
-            Self::Redeem { id, subject, .. } => format!("{id}: {subject}"),
-            Self::RedeemEphemeral { id, node, .. } => format!("{id}: node/{node}"),
-            Self::Require | Self::AddAuthority { .. } | Self::RetireAuthorities => String::new(),
-        }
-    }
-}
 
 fn create(
     state: &mut ClusterState,
@@ -289,6 +196,7 @@ pub(in crate::state) fn change(
 
 #[cfg(test)]
 mod tests {
+    use kctl_shared::digest::Digest;
     use kctl_shared::time::Timestamp;
 
     use super::*;

@@ -12,7 +12,7 @@ use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::access::AccessChange;
+use super::access_change::AccessChange;
 use super::configs::{ConfigRevision, WatchOutcome};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};

@@ -1,0 +1,51 @@
+//! Records which ephemeral nodes left while an operation ran, and why a node leaves.
+//!
+//! [`crate::state::churn`] has the rules that change this data.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::name::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::operation::Operation;
+
+/// What happened to the ephemeral nodes of an operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Churn {
+    /// Nodes that finished steps name, but that have gone since.
+    pub departed: BTreeSet<NodeId>,
+    /// Nodes that went without being asked to, after the wave in this step told them to load the release.
+    pub vanished: Vec<(usize, NodeId)>,
+    /// Absent nodes that the operation had not reached when it succeeded.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent: BTreeSet<NodeId>,
+}
+
+/// Why an ephemeral node has gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Departure {
+    /// Its Kong was asked to end.
+    Stopped,
+    /// Its Kong ended by itself, or was killed.
+    Crashed,
+    Silent,
+    /// Another start took its name.
+    Replaced,
+}
+
+impl Operation {
+    pub fn has_departed(&self, node: &NodeId) -> bool {
+        self.churn
+            .as_ref()
+            .is_some_and(|churn| churn.departed.contains(node))
+    }
+
+    /// The nodes that vanished in the current wave.
+    pub fn vanished(&self) -> Vec<&NodeId> {
+        let all = self.churn.iter().flat_map(|churn| &churn.vanished);
+        all.filter(|(step, _)| *step == self.cursor)
+            .map(|(_, node)| node)
+            .collect()
+    }
+}

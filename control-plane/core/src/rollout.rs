@@ -16,6 +16,7 @@ pub mod ephemeral;
 pub mod failed_starts;
 pub mod fleet;
 mod gate;
+pub mod lease;
 pub(crate) mod limits;
 pub mod migrations;
 mod next_start;

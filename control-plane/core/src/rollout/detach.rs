@@ -22,10 +22,8 @@ use super::{PlanningRound, WaitingOn, limits, runbook, traffic};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Phase, Step, StepKind};
 
-/// How long an agent may work on an entity task after its last acknowledged heartbeat was sent.
-pub const LEASE_MS: u64 = 10_000;
-/// Extra time after the lease before another node takes the task over.
-pub(crate) const LEASE_MARGIN_MS: u64 = 2_000;
+pub use super::lease::LEASE_MS;
+
 /// Complete scans in sequence that must find nothing.
 const EMPTY_SCANS: u64 = 2;
 /// How often entities may reappear before the operation stops and reports it.

@@ -9,8 +9,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongFacts};
 use kctl_shared::time::Timestamp;
 
-use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use super::fleet::{Fleet, Liveness, RejectReason};
+use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
 use super::{PlanningRound, WaitingOn, clones};
 use crate::state::churn::{self, Departure};
 use crate::state::command::Command;

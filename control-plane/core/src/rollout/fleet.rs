@@ -13,8 +13,8 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus, Shipped};
 use kctl_shared::time::Timestamp;
 
-use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use super::failed_starts::FailedStarts;
+use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
 use crate::state::ClusterState;
 use crate::state::command::Command;
 use crate::state::maintenance::{NodeChange, is_behind, known_since};

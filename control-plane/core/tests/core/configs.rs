@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::configs::waiting;
-use kctl_core::rollout::detach::LEASE_MS;
 use kctl_core::rollout::fleet::{AgentReport, Fleet};
+use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::plan;
 use kctl_core::state::command::{Event, Rejection};
 use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};

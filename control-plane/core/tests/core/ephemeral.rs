@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::detach::LEASE_MS;
 use kctl_core::rollout::ephemeral::Arrival;
 use kctl_core::rollout::fleet::{AgentReport, Fleet, LOST_MS, RejectReason};
+use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::plan;
 use kctl_core::state::Command;
 use kctl_core::state::access::{AccessChange, TokenPurpose, TokenRecord};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::detach::LEASE_MS;
 use kctl_core::rollout::ephemeral::{Arrival, Newcomer, arrival};
 use kctl_core::rollout::fleet::{AgentReport, Fleet, stranger};
+use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::{WaitingOn, plan, runbook};
 use kctl_core::state::churn::Departure;
 use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};

@@ -1,19 +1,29 @@
-//! Derives the spec of each node from the replicated decisions. Specs are never stored.
+//! Derives the *spec* of each node, the state that its agent should reach, from the replicated
+//! decisions. Specs are never stored.
+//!
+//! For each plugin, a spec says which releases' files the node keeps (`staged`) and which release Kong
+//! loads (`enabled`). That starts as the installed release, and each step of a running operation that
+//! was dispatched to the node changes it. The *grant* is the log position of the decision; the agent
+//! quotes it in its report.
+//!
+//! A plugin with an empty spec is to be removed. A plugin that the spec does not name is left alone.
+
+use std::collections::BTreeSet;
 
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{
-    EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy,
+    EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, ReleaseRef, SignaturePolicy,
 };
 
 use crate::state::configs::suspended;
 use crate::state::ephemeral::{self, EphemeralAgent};
-use crate::state::model::{ClusterState, Group, Node, Plugin};
+use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{
     EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase,
 };
-use crate::state::{conflict, leftovers};
+use crate::state::{find_conflict, leftovers};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
@@ -37,29 +47,14 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     spec.hold = record.hold.as_ref().map(|h| HoldSpec { drain: h.drain });
     if let Some(grant) = record.leaves_under() {
         // A leaving node removes everything that kctl put there.
-        let nothing = |name: &PluginName| {
-            (
-                name.clone(),
-                PluginSpec {
-                    grant,
-                    ..PluginSpec::default()
-                },
-            )
-        };
-        let left = group
-            .leftovers
-            .iter()
-            .filter(|(_, nodes)| nodes.contains_key(node));
-        spec.plugins = group
-            .plugins
-            .keys()
-            .chain(left.map(|(name, _)| name))
-            .map(nothing)
-            .collect();
+        let leftovers = leftovers_on(group, node).map(|(name, _)| name);
+        for name in group.plugins.keys().chain(leftovers) {
+            spec.plugins.insert(name.clone(), removal_spec(grant));
+        }
         spec.task = group
             .plugins
             .values()
-            .find_map(|p| entity_task(state.operations.get(p.operation.as_ref()?)?, node));
+            .find_map(|plugin| entity_task(state.running_operation(plugin)?, node));
         return spec;
     }
 
@@ -70,56 +65,21 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     spec.secrets.clone_from(&group.configs.secrets);
 
     // Leftovers come first, so that the group's entry for the same plugin replaces them.
-    for (name, nodes) in &group.leftovers {
-        if let Some(grant) = nodes.get(node) {
-            // Neither listed nor staged: the result that the operation would have had on this node.
-            spec.plugins.insert(
-                name.clone(),
-                PluginSpec {
-                    grant: record.retried(*grant),
-                    ..PluginSpec::default()
-                },
-            );
-        }
+    for (name, grant) in leftovers_on(group, node) {
+        spec.plugins
+            .insert(name.clone(), removal_spec(record.latest_grant(grant)));
     }
     for (name, plugin) in &group.plugins {
-        let operation = plugin
-            .operation
-            .as_ref()
-            .and_then(|id| state.operations.get(id));
-        if let Some(plugin_spec) = plugin_spec(state, node, plugin, operation) {
-            if let Some(operation) = operation.filter(|o| is_watched(o, node, plugin_spec.grant)) {
-                spec.watch
-                    .insert(name.clone(), operation.policy.probes.clone());
-            }
-            let purpose =
-                operation.map_or(Purpose::Change, |operation| purpose_on(operation, node));
-            if !purpose.is_change() {
-                spec.purposes.insert(name.clone(), purpose);
-            }
-            spec.plugins.insert(name.clone(), plugin_spec);
-        }
-        if let Some(task) = operation.and_then(|o| entity_task(o, node)) {
-            spec.task = Some(task);
-        }
+        add_plugin(state, node, record, name, plugin, &mut spec);
     }
-
     hold_back_conflicts(state, group, &mut spec);
 
     // Signatures follow the staged releases, so the plugins must be complete by now.
-    let named = spec.plugins.values().flat_map(|plugin| &plugin.staged);
-    let signatures = named.filter_map(|release| {
-        let signatures = &state.releases.get(&release.digest)?.signatures;
-        (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
-    });
-    spec.signed = SignaturePolicy {
-        keys: group.signers.clone(),
-        signatures: signatures.collect(),
-    };
+    spec.signed = signature_policy(state, group, &spec);
 
     // A node has one entity task. An operation's task takes precedence over the search for leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
-        spec.task = leftovers::watch(state, &record.group, group, node);
+        spec.task = leftovers::scan_task(state, &record.group, group, node);
     }
     spec
 }
@@ -135,87 +95,128 @@ pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> 
     NodeSpec {
         task: None,
         configs: None,
-        ..node_spec(&ephemeral::as_if_arrived(state, node, agent), node)
+        ..node_spec(&ephemeral::simulate_arrival(state, node, agent), node)
     }
 }
 
+/// The plugins that were removed from the group but not yet from this node, each with its grant.
+fn leftovers_on<'a>(
+    group: &'a Group,
+    node: &NodeId,
+) -> impl Iterator<Item = (&'a PluginName, Grant)> {
+    group
+        .leftovers
+        .iter()
+        .filter_map(move |(name, nodes)| Some((name, *nodes.get(node)?)))
+}
+
+/// The spec of a plugin that is neither enabled nor staged.
+fn removal_spec(grant: Grant) -> PluginSpec {
+    PluginSpec {
+        grant,
+        ..PluginSpec::default()
+    }
+}
+
+/// Adds one of the group's plugins to the spec, with what its running operation asks of the node.
+fn add_plugin(
+    state: &ClusterState,
+    node: &NodeId,
+    record: &Node,
+    name: &PluginName,
+    plugin: &Plugin,
+    spec: &mut NodeSpec,
+) {
+    let operation = state.running_operation(plugin);
+    if let Some(task) = operation.and_then(|operation| entity_task(operation, node)) {
+        spec.task = Some(task);
+    }
+    let Some(plugin_spec) = plugin_spec(state, node, record, plugin, operation) else {
+        return;
+    };
+
+    if let Some(operation) = operation {
+        if is_watched(operation, node, plugin_spec.grant) {
+            spec.watch
+                .insert(name.clone(), operation.policy.probes.clone());
+        }
+        let purpose = purpose_on(operation, node);
+        if !purpose.is_change() {
+            spec.purposes.insert(name.clone(), purpose);
+        }
+    }
+    spec.plugins.insert(name.clone(), plugin_spec);
+}
+
+/// The group's keys, and the signatures of all releases that `spec` stages.
+fn signature_policy(state: &ClusterState, group: &Group, spec: &NodeSpec) -> SignaturePolicy {
+    let staged_releases = spec.plugins.values().flat_map(|plugin| &plugin.staged);
+    let signatures = staged_releases.filter_map(|release| {
+        let signatures = &state.releases.get(&release.digest)?.signatures;
+        (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
+    });
+    SignaturePolicy {
+        keys: group.signers.clone(),
+        signatures: signatures.collect(),
+    }
+}
+
+/// Returns `None` if the plugin does not concern this node.
 fn plugin_spec(
     state: &ClusterState,
     node: &NodeId,
+    record: &Node,
     plugin: &Plugin,
     operation: Option<&Operation>,
 ) -> Option<PluginSpec> {
-    let record = state.nodes.get(node);
-    let anew = record.and_then(|n| n.anew).unwrap_or_default();
-    let joined = record.map(|n| n.joined_at);
     let mut spec = PluginSpec {
-        grant: plugin.grant.max(anew),
+        grant: record.latest_grant(plugin.grant),
         // Take over what the former installation of this node's agent had listed.
-        adopt: record.is_some_and(|n| n.succeeds && plugin.grant < n.since),
+        adopt: record.succeeds && plugin.grant < record.since,
         ..PluginSpec::default()
     };
 
     // Start from the installed release. A running operation overrides it below.
-    let at_rest = plugin
-        .installed()
-        .filter(|_| plugin.target.includes(node) && !comes_late(state, node, operation));
-    let at_rest = at_rest.and_then(|installed| state.release_ref(installed));
-    let mut named = at_rest.is_some();
-    spec.staged.extend(at_rest.clone());
-    spec.enabled = at_rest;
+    if !operation.is_some_and(|operation| has_joined_after_detach(record, operation)) {
+        spec.enabled = installed_release(state, plugin, node);
+        spec.staged.extend(spec.enabled.clone());
+    }
+    let mut is_concerned = spec.enabled.is_some();
     let Some(operation) = operation else {
-        return named.then_some(spec);
+        return is_concerned.then_some(spec);
     };
 
-    // A node that joins while an undo re-creates entities is named by no step, but needs the plugin for those entities.
-    let joins = operation
-        .current()
-        .is_some_and(|s| s.kind == StepKind::Attach)
-        && operation.kind != OperationKind::Remove
-        && operation.target.includes(node);
-    let joins_under = operation
-        .applier
-        .as_ref()
-        .filter(|_| joins)
-        .map(|applier| applier.grant);
-    // Neither does a step name an ephemeral node that arrives after the last wave. It must not drop what the group now has.
-    let has_succeeded = operation.current().is_none()
-        && operation.phase == Phase::Progressing
-        && operation.kind != OperationKind::Remove
-        && operation.target.includes(node);
-    let arrived = record.and_then(Node::arrived);
-    if let Some(grant) = joins_under.or(arrived.filter(|_| has_succeeded)) {
+    let release = state.release_ref(operation.subject());
+    if let Some(grant) = grant_after_last_wave(operation, node, record) {
         spec.grant = grant;
-        spec.enabled = state.release_ref(operation.subject());
-        spec.staged.extend(spec.enabled.clone());
-        named = true;
+        spec.enabled = release.clone();
+        spec.staged.extend(release.clone());
+        is_concerned = true;
     }
 
     // Each step that was dispatched to the node changes its spec; the last one decides.
-    let release = state.release_ref(operation.subject());
-    let previous = operation.before().filter(|_| plugin.target.includes(node));
-    let previous = previous.and_then(|installed| state.release_ref(installed));
+    let previous = match operation.before() {
+        Some(installed) if plugin.target.includes(node) => state.release_ref(installed),
+        _ => None,
+    };
     for step in &operation.steps {
-        // A node that left and joined again starts over: ignore earlier dispatches.
-        // An ephemeral one may return before the clock has moved.
-        let entry = step
-            .nodes
-            .get(node)
-            .filter(|n| n.dispatched_at >= joined && n.grant > arrived);
-        let Some(grant) = entry.and_then(|n| n.grant) else {
+        let Some(grant) = grant_in_step(step, node, record) else {
             continue;
         };
-        named = true;
+        is_concerned = true;
         spec.grant = grant;
         spec.operation = operation.id.clone();
-        (spec.preflight, spec.boot, spec.force_config) = (None, false, false);
+        // These hold only while the preflight is the node's latest step.
+        spec.preflight = None;
+        spec.boot = false;
+        spec.force_config = false;
 
         match step.kind {
             StepKind::Stage => spec.staged.extend(release.clone()),
             StepKind::Preflight => {
                 spec.staged.extend(release.clone());
                 spec.preflight = release.clone();
-                spec.boot = operation.boots_on(node);
+                spec.boot = operation.needs_scratch_kong_on(node);
                 spec.force_config = operation.force_config;
             }
             StepKind::Enable => {
@@ -240,56 +241,98 @@ fn plugin_spec(
             }
         }
     }
-    named.then_some(spec)
+    is_concerned.then_some(spec)
+}
+
+/// The release that the node runs while no operation changes it.
+fn installed_release(state: &ClusterState, plugin: &Plugin, node: &NodeId) -> Option<ReleaseRef> {
+    if !plugin.target.includes(node) {
+        return None;
+    }
+    state.release_ref(plugin.installed()?)
+}
+
+/// The grant under which a node enables the release if it joins too late for any wave.
+fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) -> Option<Grant> {
+    if operation.kind == OperationKind::Remove || !operation.target.includes(node) {
+        return None;
+    }
+    match operation.current() {
+        // An undo is re-creating entities, and the node needs the plugin for them.
+        Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
+        // The operation is about to succeed. An ephemeral node must not drop what the group now has.
+        None if operation.phase == Phase::Progressing => record.arrived(),
+        _ => None,
+    }
+}
+
+/// The grant with which the step was dispatched to the node. A node that left and joined again starts
+/// over, so earlier dispatches do not count.
+fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
+    let entry = step.nodes.get(node)?;
+    // An ephemeral node may return before the clock has moved, so compare log positions too.
+    if entry.dispatched_at < Some(record.joined_at) || entry.grant <= record.arrived() {
+        return None;
+    }
+    entry.grant
 }
 
 /// The operations of a batch reach a node one after another. A release that shares a module with another plugin is enabled only
 /// while that plugin's release has the same module, so that Kong can load every spec.
 fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
-    let enabled = |plugin: &PluginSpec| state.releases.get(&plugin.enabled.as_ref()?.digest);
-    let is_early = |spec: &NodeSpec, name: &PluginName, plugin: &Plugin| {
-        state
-            .operations
-            .get(plugin.operation.as_ref()?)?
-            .batch
-            .as_ref()?;
-        let new = enabled(spec.plugins.get(name)?).filter(|r| Some(r.digest) != plugin.release)?;
-        let mut others = spec
-            .plugins
-            .values()
-            .filter_map(enabled)
-            .filter(|other| other.plugin != *name);
-        others.find_map(|other| conflict(new, other))
-    };
-
+    // Holding one release back may put another one in conflict, so repeat until none is left.
     while let Some((name, plugin)) = group
         .plugins
         .iter()
-        .find(|(n, p)| is_early(spec, n, p).is_some())
+        .find(|(name, plugin)| is_enabled_too_early(state, spec, name, plugin))
     {
-        let former = plugin
-            .installed()
-            .filter(|_| plugin.target.includes(&spec.node));
-        let former = former.and_then(|installed| state.release_ref(installed));
+        let former = installed_release(state, plugin, &spec.node);
         spec.plugins
             .entry(name.clone())
-            .and_modify(|held| held.enabled = former);
+            .and_modify(|plugin_spec| plugin_spec.enabled = former);
     }
+}
+
+/// Whether `spec` enables a new release of a batch that conflicts with another enabled release.
+fn is_enabled_too_early(
+    state: &ClusterState,
+    spec: &NodeSpec,
+    name: &PluginName,
+    plugin: &Plugin,
+) -> bool {
+    if state
+        .running_operation(plugin)
+        .is_none_or(|operation| operation.batch.is_none())
+    {
+        return false;
+    }
+    let Some(release) = spec
+        .plugins
+        .get(name)
+        .and_then(|own| enabled_release(state, own))
+    else {
+        return false;
+    };
+    let is_new = Some(release.digest) != plugin.release;
+    let mut other_releases = spec
+        .plugins
+        .values()
+        .filter_map(|other| enabled_release(state, other))
+        .filter(|other| other.plugin != *name);
+    is_new && other_releases.any(|other| find_conflict(release, other).is_some())
+}
+
+fn enabled_release<'a>(state: &'a ClusterState, spec: &PluginSpec) -> Option<&'a Release> {
+    state.releases.get(&spec.enabled.as_ref()?.digest)
 }
 
 /// The purpose of the last step that was dispatched to the node. So it changes only with the node's grant.
 fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
-    let is_dispatched = |step: &&Step| {
-        step.nodes
-            .get(node)
-            .is_some_and(|entry| entry.grant.is_some())
-    };
-    match operation
+    let last_dispatched = operation
         .steps
         .iter()
-        .rfind(is_dispatched)
-        .map(|step| step.kind)
-    {
+        .rfind(|step| step.grant_of(node).is_some());
+    match last_dispatched.map(|step| step.kind) {
         None => Purpose::Change,
         Some(StepKind::Restore | StepKind::Unstage) => Purpose::Rescue,
         Some(_) => operation.policy.purpose,
@@ -298,34 +341,30 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
 
 /// Whether `grant` lets the node enable a release that the operation watches on traffic.
 fn is_watched(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
-    let enables = |s: &Step| {
-        s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| n.grant == Some(grant))
-    };
-    operation.policy.watches() && operation.steps.iter().any(enables)
+    operation.policy.is_watched()
+        && operation
+            .steps_of(StepKind::Enable)
+            .any(|wave| wave.grant_of(node) == Some(grant))
 }
 
 /// Whether the node joined a removal after the detach step. It does not get the plugin any more. Files that it already
 /// had stay until a step removes them or the removal is aborted.
-fn comes_late(state: &ClusterState, node: &NodeId, operation: Option<&Operation>) -> bool {
-    let Some(joined) = state.nodes.get(node).map(|n| n.joined_at) else {
-        return false;
-    };
-    let detached = |s: &Step| {
-        s.kind == StepKind::Detach && s.phase == StepPhase::Done && s.finished_at <= Some(joined)
-    };
-    let removal =
-        operation.filter(|o| o.kind == OperationKind::Remove && o.phase != Phase::RollingBack);
-    removal.is_some_and(|o| o.steps.iter().any(detached))
+fn has_joined_after_detach(record: &Node, operation: &Operation) -> bool {
+    operation.kind == OperationKind::Remove
+        && operation.phase != Phase::RollingBack
+        && operation
+            .steps_of(StepKind::Detach)
+            .any(|step| step.phase == StepPhase::Done && step.finished_at <= Some(record.joined_at))
 }
 
+/// The task to write or compare the group's managed configurations. It goes to the applier, or to all
+/// nodes if each has its own declarative file.
 fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<ConfigTask> {
     let revision = group.configs.current()?;
-    let works = |applier: &NodeId| applier == node || group.configs.in_files;
-    let (_, grant) = group
-        .configs
-        .applier
-        .as_ref()
-        .filter(|(applier, _)| works(applier))?;
+    let (applier, grant) = group.configs.applier.as_ref()?;
+    if applier != node && !group.configs.in_files {
+        return None;
+    }
     Some(ConfigTask {
         grant: *grant,
         revision: revision.number,
@@ -339,23 +378,23 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
     })
 }
 
+/// The task to scan, delete or re-create the plugin's entities, if the node is the operation's applier.
 fn entity_task(operation: &Operation, node: &NodeId) -> Option<EntityTask> {
     let applier = operation.applier.as_ref().filter(|a| &a.node == node)?;
     let work = operation.entity_work()?;
-    let recorded = |wanted| {
-        operation
-            .entities
-            .keys()
-            .filter(move |_| work == wanted)
-            .cloned()
-            .collect()
-    };
-    Some(EntityTask {
+    let mut task = EntityTask {
         grant: applier.grant,
         operation: operation.id.clone(),
         plugin: operation.plugin.clone(),
-        delete: recorded(EntityWork::Detach),
-        attach: recorded(EntityWork::Attach),
-        scan_only: work == EntityWork::Watch,
-    })
+        delete: BTreeSet::new(),
+        attach: BTreeSet::new(),
+        scan_only: false,
+    };
+    let recorded_ids = operation.entities.keys().cloned();
+    match work {
+        EntityWork::Detach => task.delete = recorded_ids.collect(),
+        EntityWork::Attach => task.attach = recorded_ids.collect(),
+        EntityWork::Watch => task.scan_only = true,
+    }
+    Some(task)
 }

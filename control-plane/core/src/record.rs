@@ -18,6 +18,8 @@ pub fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Decodes what [`encode`] wrote.
+///
 /// # Errors
 /// When the record has another format or is damaged.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

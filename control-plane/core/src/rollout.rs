@@ -2,6 +2,15 @@
 //!
 //! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It keeps nothing between
 //! two calls, so a new leader needs only these three.
+//!
+//! An operation is a list of *steps*, and its *cursor* is the current one. In a step, the leader
+//!
+//! 1. *dispatches* nodes: it gives each a *grant*, the log position that allows it to act,
+//! 2. *settles* them: it turns each report that answers the grant into a *verdict*, and
+//! 3. passes the step's *barrier*, which moves the cursor, once all nodes have a verdict.
+//!
+//! In this folder, a function named `plan_…` returns the command to propose, and one named `check_…`
+//! returns a reason to wait. `None` means that there is no such command or reason.
 
 mod applier;
 mod attach;
@@ -33,18 +42,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Failure, Grant, PluginStatus};
+use kctl_shared::spec::{Failure, Grant, NodeStatus, PluginStatus, Stage};
 use kctl_shared::time::Timestamp;
 
 use crate::state::command::Command;
 use crate::state::fence;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind, Verdict};
-use crate::state::progress::settled;
+use crate::state::progress::settle_command;
 use barrier::Judgement;
 use fleet::Fleet;
 use gate::WaveGate;
-use kctl_shared::spec::Stage;
 
 /// Why an operation does not move at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,14 +74,14 @@ pub struct Plan {
     pub report: WaitingReport,
 }
 
-/// One round of decisions: at most one command for each live operation.
+/// Makes one round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
-    // These come first, so that `apply` passes no barrier on the word of a node that is lost.
+    // Lost ephemeral nodes go first, so that `apply` passes no barrier on their reports.
     let mut plan = Plan {
-        commands: ephemeral::expire(state, fleet, now),
+        commands: ephemeral::plan_expiry(state, fleet, now),
         ..Plan::default()
     };
-    let mut taken = BusyNodes::of(state);
+    let mut busy_nodes = BusyNodes::of(state);
     for operation in state.live_operations() {
         let mut round = PlanningRound {
             state,
@@ -82,40 +90,48 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
             operation,
             waiting: Vec::new(),
         };
-        let command = round.next(&mut taken);
+        let command = round.plan_next_command(&mut busy_nodes);
         plan.commands.extend(command);
         database::merge_waits(&mut round.waiting);
         plan.report.insert(operation.id.clone(), round.waiting);
     }
     plan.commands.extend(configs::plan(state, fleet, now));
-    plan.commands.extend(forget_leftovers(state, fleet));
-    plan.commands.extend(limits::forget_left(state, fleet));
+    plan.commands
+        .extend(plan_forgetting_leftovers(state, fleet));
+    plan.commands
+        .extend(limits::plan_forgetting_nodes(state, fleet));
     plan
 }
 
 /// Forgets leftovers on nodes that have removed the plugin after the operation ended without them.
-fn forget_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
+fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
         for (plugin, nodes) in &record.leftovers {
-            let rid = nodes.iter().filter(|(node, grant)| {
-                let grant = state
+            for (node, grant) in nodes {
+                let latest_grant = state
                     .nodes
-                    .get(*node)
-                    .map_or(**grant, |record| record.retried(**grant));
-                fleet.answer(node, plugin, grant).is_some_and(|a| {
-                    a.stage == Stage::Absent && a.staged.is_empty() && a.loaded.is_none()
-                })
-            });
-            commands.extend(rid.map(|(node, grant)| Command::ForgetLeftover {
-                group: group.clone(),
-                plugin: plugin.clone(),
-                node: node.clone(),
-                answer: state.is_ephemeral(node).then_some(*grant),
-            }));
+                    .get(node)
+                    .map_or(*grant, |record| record.latest_grant(*grant));
+                if fleet
+                    .answer(node, plugin, latest_grant)
+                    .is_some_and(is_fully_removed)
+                {
+                    commands.push(Command::ForgetLeftover {
+                        group: group.clone(),
+                        plugin: plugin.clone(),
+                        node: node.clone(),
+                        answer: state.is_ephemeral(node).then_some(*grant),
+                    });
+                }
+            }
         }
     }
     commands
+}
+
+fn is_fully_removed(plugin: &PluginStatus) -> bool {
+    plugin.stage == Stage::Absent && plugin.staged.is_empty() && plugin.loaded.is_none()
 }
 
 /// Nodes that already act for an operation, or will after this round.
@@ -149,25 +165,34 @@ pub(crate) struct PlanningRound<'a> {
     pub fleet: &'a Fleet,
     pub now: Timestamp,
     pub operation: &'a Operation,
+    /// The reasons to wait that this round has found so far.
     pub waiting: Vec<WaitingOn>,
 }
 
 impl<'a> PlanningRound<'a> {
     /// The node's report, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-    pub fn heard(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {
-        node_lookup::present(self.state.nodes.get(node), self.fleet.reports.get(node))
+    pub fn current_report(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {
+        node_lookup::current_report(self.state.nodes.get(node), self.fleet.reports.get(node))
     }
 
     /// The status of the operation's plugin in that report, if it answers `grant`.
     pub fn answer(&self, node: &NodeId, grant: Grant) -> Option<&'a PluginStatus> {
-        self.heard(node)?
+        self.current_report(node)?
             .status
             .plugins
             .get(&self.operation.plugin)
             .filter(|p| p.grant == grant)
     }
 
-    /// Decides nothing in this round, for this reason.
+    /// The latest status of each node of the operation's group that has reported.
+    fn group_statuses(&self) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
+        let fleet = self.fleet;
+        self.state
+            .nodes_of(&self.operation.group)
+            .filter_map(move |(node, _)| fleet.status(node))
+    }
+
+    /// Records a reason to wait. Always returns `None`, so that a planner can return the result.
     fn wait(&mut self, reason: WaitingOn) -> Option<Command> {
         self.waiting.push(reason);
         None
@@ -179,7 +204,7 @@ impl<'a> PlanningRound<'a> {
         let since = if is_silent {
             self.fleet.seen(node)
         } else {
-            self.step_began()
+            self.step_started_at()
         };
         self.wait(WaitingOn {
             node: Some(node.clone()),
@@ -189,14 +214,14 @@ impl<'a> PlanningRound<'a> {
         })
     }
 
-    fn step_began(&self) -> Timestamp {
+    fn step_started_at(&self) -> Timestamp {
         self.operation
             .current()
             .and_then(|step| step.started_at)
             .unwrap_or(self.now)
     }
 
-    fn advance(&self, summary: String, scanned: Option<Grant>) -> Command {
+    fn advance_command(&self, summary: String, scanned: Option<Grant>) -> Command {
         let operation = self.operation.id.clone();
         let from = self.operation.cursor;
         Command::AdvanceCursor {
@@ -207,7 +232,7 @@ impl<'a> PlanningRound<'a> {
         }
     }
 
-    fn reroute(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
+    fn reroute_command(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
         let operation = self.operation.id.clone();
         let from = self.operation.cursor;
         Command::Reroute {
@@ -219,7 +244,7 @@ impl<'a> PlanningRound<'a> {
         }
     }
 
-    fn hold(&self, cause: PauseCause) -> Command {
+    fn pause_command(&self, cause: PauseCause) -> Command {
         Command::Hold {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
@@ -227,30 +252,41 @@ impl<'a> PlanningRound<'a> {
         }
     }
 
-    fn next(&mut self, taken: &mut BusyNodes) -> Option<Command> {
+    /// The command that fails nodes which were already verified in the current step.
+    fn relapse_command(&self, failures: BTreeMap<NodeId, Failure>) -> Command {
+        Command::Relapse {
+            operation: self.operation.id.clone(),
+            step: self.operation.cursor,
+            failures,
+        }
+    }
+
+    /// Plans the operation's next command. The first rule that has one wins.
+    fn plan_next_command(&mut self, busy_nodes: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
         let Some(step) = operation.current() else {
-            return served::finish(self);
+            return served::plan_finish(self);
         };
 
         // A batch rolls back as a whole. This comes before the pause, so that a paused operation follows too.
-        if let Some(command) = batch::follow(self) {
+        if let Some(command) = batch::plan_rollback_with_sibling(self) {
             return Some(command);
         }
 
         if let Some(hold) = &operation.interventions.hold {
             // Nodes that already act may finish; nothing else is decided.
-            let verdicts = self.verdicts(step);
-            self.waiting.insert(0, gate::held(operation, hold));
-            return settled(self.state, operation, verdicts);
+            let verdicts = self.collect_verdicts(step);
+            self.waiting
+                .insert(0, gate::describe_pause(operation, hold));
+            return settle_command(self.state, operation, verdicts);
         }
 
-        if let Some(abort) = traffic::removal::stop(self) {
+        if let Some(abort) = traffic::removal::plan_abort(self) {
             return Some(abort);
         }
 
         // Entity work. The applier is checked in later steps too, because an entity may appear after detaching.
-        if let Some(command) = detach::watch(self, step, &mut taken.appliers) {
+        if let Some(command) = detach::plan_entity_work(self, step, &mut busy_nodes.appliers) {
             return Some(command);
         }
         if step.kind == StepKind::Detach {
@@ -261,35 +297,37 @@ impl<'a> PlanningRound<'a> {
         }
 
         // Commit new verdicts first: the checks below read only the verdicts in the replicated state.
-        let verdicts = self.verdicts(step);
-        if let Some(command) = settled(self.state, operation, verdicts) {
+        let verdicts = self.collect_verdicts(step);
+        if let Some(command) = settle_command(self.state, operation, verdicts) {
             return Some(command);
         }
 
         // Failures come before progress, so that a failing operation passes no barrier and dispatches no more nodes.
-        if let Some(stop) = on_failure::stop(self, step).or_else(|| traffic::stop(self, step)) {
+        if let Some(stop) =
+            on_failure::plan_stop(self, step).or_else(|| traffic::wave::plan_stop(self, step))
+        {
             return Some(stop);
         }
 
-        if let Some(excuse) = rescue::excuse(self, step) {
+        if let Some(excuse) = rescue::plan_excuse(self, step) {
             return Some(excuse);
         }
-        if step.open_nodes().next().is_none() {
-            return self.pass(step);
+        if !step.has_open_nodes() {
+            return self.plan_barrier(step);
         }
-        self.dispatch(step, &mut taken.reloading)
+        self.plan_dispatch(step, &mut busy_nodes.reloading)
     }
 
     /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to wait.
-    fn verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
+    fn collect_verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
         let proof = barrier::RequiredProof::of(self, step);
         let mut verdicts = Vec::new();
-        for place in node_lookup::walk(self, step.nodes.len(), step.open_nodes()) {
-            let Some(grant) = place.entry.grant else {
+        for joined in node_lookup::join_nodes(self, step.nodes.len(), step.open_nodes()) {
+            let Some(grant) = joined.entry.grant else {
                 continue;
             };
-            match barrier::judge(self, step, &proof, &place, grant) {
-                Judgement::Over(verdict) => verdicts.push((place.node.clone(), verdict)),
+            match barrier::judge(self, step, &proof, &joined, grant) {
+                Judgement::Over(verdict) => verdicts.push((joined.node.clone(), verdict)),
                 Judgement::Open(reason) => self.waiting.push(reason),
             }
         }
@@ -297,104 +335,120 @@ impl<'a> PlanningRound<'a> {
     }
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
-    fn pass(&mut self, step: &Step) -> Option<Command> {
+    fn plan_barrier(&mut self, step: &Step) -> Option<Command> {
         // Gather the evidence before the gate, which may ask a person to approve the wave.
-        if let Some(waiting) = barrier::before_passing(self, step) {
-            self.waiting.extend(waiting);
+        let removal_waits = barrier::check_removal_barrier(self, step);
+        if !removal_waits.is_empty() {
+            self.waiting.extend(removal_waits);
             return None;
         }
-        if let WaveGate::Closed(command) = database::gate(self, step) {
+        if let WaveGate::Closed(command) = database::evaluate_gate(self, step) {
             return command;
         }
-        let doubt = ephemeral::before_passing(self).or_else(|| clones::before_passing(self));
-        if let Some(waiting) = doubt.or_else(|| traffic::watching(self, step)) {
+        let missing_evidence = ephemeral::check_nodes_remain(self)
+            .or_else(|| clones::check_operation(self))
+            .or_else(|| traffic::wave::check_watches(self, step));
+        if let Some(waiting) = missing_evidence {
             return self.wait(waiting);
         }
 
-        if let WaveGate::Closed(command) = gate::gate(self, step) {
+        if let WaveGate::Closed(command) = gate::evaluate(self, step) {
             return command;
         }
 
         // Wait for the batch after the gate, so that health checks continue while another operation is behind.
-        if let Some(waiting) = batch::last_step(self) {
+        if let Some(waiting) = batch::check_siblings_ready(self) {
             return self.wait(waiting);
         }
 
         let summary =
-            barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step);
-        let scanned =
-            fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default();
-        Some(self.advance(summary, Some(scanned)))
+            barrier::summarize(self.operation, step) + &traffic::summary::format_suffix(self, step);
+        let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)
+            .unwrap_or_default();
+        Some(self.advance_command(summary, Some(scanned)))
     }
 
     /// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.
-    fn dispatch(
+    fn plan_dispatch(
         &mut self,
         step: &Step,
         reloading: &mut BTreeMap<GroupName, BTreeSet<NodeId>>,
     ) -> Option<Command> {
         let operation = self.operation;
-        let closed = || limits::closed(self, step.kind);
-        if let Some(waiting) = batch::behind(self, step).or_else(closed) {
+        let obstacle = batch::check_siblings_caught_up(self, step)
+            .or_else(|| limits::check_group_open(self, step.kind));
+        if let Some(waiting) = obstacle {
             return self.wait(waiting);
         }
 
-        // Leave out held nodes before the limits apply, so that they use up no slot.
-        let mut nodes = Vec::new();
-        let mut held = Vec::new();
-        let again = barrier::dispatch_again(self, step);
-        let new = step
+        let mut nodes = barrier::find_nodes_to_retry(self, step);
+        let mut new_nodes: Vec<_> = step
             .open_nodes()
-            .filter(|(_, n)| n.grant.is_none())
-            .map(|(id, _)| id.clone());
-        // Usually no node is held. With thousands of nodes it matters to skip the lookups then.
-        let any = self.state.nodes.values().any(|n| n.hold.is_some());
-        let mut free = |node: &NodeId| {
-            let record = if any {
-                self.state.nodes.get(node)
-            } else {
-                None
-            };
-            let waiting = limits::held(node, record, &operation.id);
-            let free = waiting.is_none();
-            held.extend(waiting);
-            free
-        };
-        nodes.extend(again.into_iter().filter(&mut free));
-        let waiting: Vec<_> = new.filter(&mut free).collect();
-        self.waiting.extend(held);
+            .filter(|(_, entry)| entry.grant.is_none())
+            .map(|(node, _)| node.clone())
+            .collect();
 
-        // Only steps that reload Kong are limited.
-        if step.kind.reloads() {
-            let busy = reloading.entry(operation.group.clone()).or_default();
-            let half = (self.state.nodes_of(&operation.group).count() / 2).max(1);
-            let acting = step
-                .acting_nodes()
-                .filter(|node| rescue::takes_place(self, node))
-                .count();
-            let stuck = busy
-                .iter()
-                .filter(|node| !rescue::takes_place(self, node))
-                .count();
-            let mut own = operation.policy.max_parallel.saturating_sub(acting);
-            for node in waiting {
-                // At most half of a group's nodes reload at the same time, whatever the policies allow. A node that
-                // already reloads for another operation is not counted again.
-                let has_room = own > 0 && (busy.contains(&node) || busy.len() - stuck < half);
-                if has_room || traffic::is_urgent(self, step, &node) {
-                    own = own.saturating_sub(1);
-                    busy.insert(node.clone());
-                    nodes.push(node);
-                }
-            }
-        } else {
-            nodes.extend(waiting);
+        // Leave out held nodes before the limits apply, so that they use up no slot. Usually no node is
+        // held, and with thousands of nodes it matters to skip the lookups then.
+        if self.state.nodes.values().any(|node| node.hold.is_some()) {
+            self.remove_held_nodes(&mut nodes);
+            self.remove_held_nodes(&mut new_nodes);
         }
+        if step.kind.reloads() {
+            let reloading = reloading.entry(operation.group.clone()).or_default();
+            new_nodes = self.limit_reloads(step, new_nodes, reloading);
+        }
+        nodes.extend(new_nodes);
 
         (!nodes.is_empty()).then(|| Command::Dispatch {
             operation: operation.id.clone(),
             step: operation.cursor,
             nodes,
         })
+    }
+
+    /// Replaces each held node by a reason to wait.
+    fn remove_held_nodes(&mut self, nodes: &mut Vec<NodeId>) {
+        nodes.retain(|node| {
+            let hold =
+                limits::check_node_hold(node, self.state.nodes.get(node), &self.operation.id);
+            let is_free = hold.is_none();
+            self.waiting.extend(hold);
+            is_free
+        });
+    }
+
+    /// Selects the candidates that may reload now, and adds them to the group's `reloading` nodes.
+    fn limit_reloads(
+        &self,
+        step: &Step,
+        candidates: Vec<NodeId>,
+        reloading: &mut BTreeSet<NodeId>,
+    ) -> Vec<NodeId> {
+        let operation = self.operation;
+        // At most half of a group's nodes reload at the same time, whatever the policies allow.
+        let group_limit = (self.state.nodes_of(&operation.group).count() / 2).max(1);
+        let used_slots = step
+            .acting_nodes()
+            .filter(|node| rescue::is_using_slot(self, node))
+            .count();
+        let stuck_nodes = reloading
+            .iter()
+            .filter(|node| !rescue::is_using_slot(self, node))
+            .count();
+        let mut free_slots = operation.policy.max_parallel.saturating_sub(used_slots);
+
+        let mut selected = Vec::new();
+        for node in candidates {
+            // A node that already reloads for another operation is not counted again.
+            let has_room = free_slots > 0
+                && (reloading.contains(&node) || reloading.len() - stuck_nodes < group_limit);
+            if has_room || traffic::is_urgent(self, step, &node) {
+                free_slots = free_slots.saturating_sub(1);
+                reloading.insert(node.clone());
+                selected.push(node);
+            }
+        }
+        selected
     }
 }

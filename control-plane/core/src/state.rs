@@ -2,6 +2,15 @@
 //!
 //! [`apply`] is pure, deterministic and total: no clock, no randomness, no environment, no I/O, no hash-map order. Time
 //! and ids arrive in the command. Each handler checks first and mutates afterwards, so a [`Rejection`] changes nothing.
+//!
+//! [`stored`] has the types that go to disk. The other modules have the handlers, one for each family of
+//! commands. Three things recur in them:
+//!
+//! - The leader decides on a state that may be out of date by the time of `apply`. So a command names
+//!   what it was based on, and its handler rejects it as `SUPERSEDED` if that has changed.
+//! - A handler that may change any node's spec sets `state.generation = at.index`.
+//! - `at.grant()` is the command's position in the log. It marks a permission for a node to act, and
+//!   only a report that quotes this *grant* counts as an answer.
 
 pub mod access;
 pub mod audit;
@@ -31,9 +40,10 @@ mod pin;
 pub(crate) mod progress;
 mod registration;
 mod restored;
+mod step_nodes;
 
 pub use audit::{CONTROL_PLANE, is_within};
-pub use catalogue::{conflict, is_signed, no_conflict, same_content};
+pub use catalogue::{ensure_no_conflict, find_conflict, is_signed, same_content};
 pub use command::{Command, Event, LogStamp, Rejection};
 pub use model::{ClusterState, SealingKey};
 pub use pin::not_pinned;
@@ -72,7 +82,7 @@ pub fn apply_by(
     };
 
     // Draft the audit records first: after the change, the command would look like a repeat of itself.
-    let drafts = audit::drafts(state, &command);
+    let drafts = audit::draft_records(state, &command);
 
     let events = match command {
         Command::RegisterNode {
@@ -146,7 +156,7 @@ pub fn apply_by(
             operation,
             from,
             cause,
-        } => intervene::hold(state, at, &operation, from, cause),
+        } => intervene::pause_by_policy(state, at, &operation, from, cause),
         Command::Intervene {
             operation,
             request,
@@ -213,7 +223,7 @@ pub fn apply_by(
         } => sealing::change(state, sealing, replaces.as_deref(), minted),
     }?;
 
-    churn::refill(state, at);
+    churn::refill_empty_steps(state, at);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;

@@ -7,7 +7,16 @@ use kctl_shared::time::Timestamp;
 use super::fleet::Fleet;
 use crate::state::model::Node;
 
+/// The node that is the applier now.
+#[derive(Clone, Copy)]
+pub(super) struct CurrentApplier<'a> {
+    pub node: &'a NodeId,
+    /// The leader cannot rule out that it writes something that conflicts with a successor's work.
+    pub may_be_writing: bool,
+}
+
 pub(super) enum Choice<'a> {
+    /// The current applier can go on.
     Keep,
     /// This applier can no longer work, but may still be writing.
     AwaitLease(&'a NodeId),
@@ -15,20 +24,26 @@ pub(super) enum Choice<'a> {
     Among(Vec<&'a NodeId>),
 }
 
-/// `current`: the applier, and whether it is known to write nothing that could conflict with another's work.
+/// Keeps the current applier while it `is_able` to do the task, and otherwise lists its successors.
 pub(super) fn choose<'a>(
     fleet: &Fleet,
     now: Timestamp,
-    current: Option<(&'a NodeId, bool)>,
+    current: Option<CurrentApplier<'a>>,
     candidates: impl Iterator<Item = (&'a NodeId, &'a Node)>,
     is_able: impl Fn(&NodeId) -> bool,
 ) -> Choice<'a> {
-    match current {
-        Some((node, _)) if is_able(node) => Choice::Keep,
-        Some((node, false)) if now < fleet.busy_until(node) => Choice::AwaitLease(node),
-        _ => {
-            let able = candidates.filter(|(id, node)| node.facts.has_admin_api && is_able(id));
-            Choice::Among(able.map(|(id, _)| id).collect())
+    if let Some(CurrentApplier {
+        node,
+        may_be_writing,
+    }) = current
+    {
+        if is_able(node) {
+            return Choice::Keep;
+        }
+        if may_be_writing && now < fleet.busy_until(node) {
+            return Choice::AwaitLease(node);
         }
     }
+    let successors = candidates.filter(|(id, node)| node.facts.has_admin_api && is_able(id));
+    Choice::Among(successors.map(|(id, _)| id).collect())
 }

@@ -1,4 +1,6 @@
-//! The step that re-creates deleted entities: which node works on it, and when it is over.
+//! Plans the *attach* step, which re-creates the plugin configurations (*entities*) that a removal
+//! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*, does
+//! the work.
 //!
 //! The step ends when two complete scans show every recorded entity. Entities that Kong rejects are listed in `refused`
 //! and do not block it.
@@ -18,7 +20,7 @@ use crate::state::model::ClusterState;
 /// Complete scans in sequence that must show every entity, or that Kong refused it.
 const COMPLETE_SCANS: u64 = 2;
 /// How many refused entities are named one by one.
-const NAMED: usize = 20;
+const MAX_LISTED_REFUSALS: usize = 20;
 
 pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
@@ -30,34 +32,34 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // List rejected entities before any return below, so that users see them while the step waits.
     // They do not block it.
-    for (id, why) in task.refused.iter().take(NAMED) {
-        let what = operation
+    for (id, refusal) in task.refused.iter().take(MAX_LISTED_REFUSALS) {
+        let scope = operation
             .entities
             .get(id)
             .map(String::as_str)
             .unwrap_or_default();
-        let message = format!("{what} {id} cannot be re-created: {}", why.message);
-        let since = round.step_began();
+        let message = format!("{scope} {id} cannot be re-created: {}", refusal.message);
+        let since = round.step_started_at();
         round.waiting.push(WaitingOn {
             node: None,
-            reason: why.code.clone(),
+            reason: refusal.code.clone(),
             message,
             since,
         });
     }
 
     // The applier must find the entities in consecutive scans.
-    if let Some(w) = &task.waiting {
-        return round.wait_for(&applier, w.code.clone(), w.message.clone());
+    if let Some(obstacle) = &task.waiting {
+        return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
     }
     if task.attached_in_a_row < COMPLETE_SCANS {
-        let all = plural::count(operation.entities.len(), "plugin configuration");
-        let message = format!("{applier} is re-creating {all}");
+        let configurations = plural::count(operation.entities.len(), "plugin configuration");
+        let message = format!("{applier} is re-creating {configurations}");
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     }
 
     // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
-    if let Some(late) = data_planes::behind(
+    if let Some(late) = data_planes::find_lagging(
         round.state,
         round.fleet,
         round.now,
@@ -66,21 +68,21 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     ) {
         return wait_for_plane(round, late);
     }
-    if let Some(former) = lingering(round) {
+    if let Some(former) = find_active_former_applier(round) {
         let message = format!(
             "{former} worked on plugin configurations before and has not confirmed yet that it stopped"
         );
         return round.wait_for(&former, Code::IN_PROGRESS, message);
     }
 
-    let all = operation.entities.len();
-    let lost = task.refused.len();
-    let back = all - lost.min(all);
-    let all = plural::count(all, "configuration");
-    let are = plural::verb(back, "are");
-    let mut summary = format!("{back} of {all} {are} there again (checked twice)");
-    if lost > 0 {
-        summary.push_str(&format!("; {lost} refused by Kong"));
+    let refused_count = task.refused.len();
+    let restored_count = operation.entities.len().saturating_sub(refused_count);
+    let configurations = plural::count(operation.entities.len(), "configuration");
+    let are = plural::verb(restored_count, "are");
+    let mut summary =
+        format!("{restored_count} of {configurations} {are} there again (checked twice)");
+    if refused_count > 0 {
+        summary.push_str(&format!("; {refused_count} refused by Kong"));
     }
     Some(Command::ConcludeAttach {
         operation: operation.id.clone(),
@@ -91,23 +93,22 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 }
 
 /// A former applier that has not stopped yet. It could re-create entities that people delete after the operation.
-fn lingering(round: &PlanningRound<'_>) -> Option<NodeId> {
+fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
-    let knows = |node: &NodeId, since: Grant| {
-        round
-            .heard(node)
-            .is_some_and(|r| follows(round.state, node, &r.status, since))
-            || round.now >= round.fleet.busy_until(node)
-    };
-    applier
-        .replaced
-        .iter()
-        .find(|(node, since)| !knows(node, **since))
-        .map(|(node, _)| node.clone())
+    for (node, replaced_at) in &applier.replaced {
+        let has_confirmed = round
+            .current_report(node)
+            .is_some_and(|report| has_seen_grant(round.state, node, &report.status, *replaced_at));
+        let has_lease_expired = round.now >= round.fleet.busy_until(node);
+        if !has_confirmed && !has_lease_expired {
+            return Some(node.clone());
+        }
+    }
+    None
 }
 
 /// Whether the agent's report follows a spec that is at least as new as `grant`. A spec with the same content as the
 /// one before is not sent again, so an equal hash counts too.
-fn follows(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
+fn has_seen_grant(state: &ClusterState, node: &NodeId, status: &NodeStatus, grant: Grant) -> bool {
     status.observed_generation >= grant.index || status.spec_hash == node_spec(state, node).hash()
 }

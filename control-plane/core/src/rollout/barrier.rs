@@ -1,6 +1,8 @@
 //! Decides when a step is over for a node, and when it is over for all.
 //!
-//! Only a proof that answers the node's current grant counts. Everything else becomes a reason to wait that users see.
+//! A *grant* allows a node to act in a step. The node's *answer* is the status of the plugin that its
+//! agent reports under that grant. An answer that shows what the step requires is a *proof*, and
+//! verifies the node. Anything else fails it, excuses it, or becomes a reason to wait that users see.
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -13,7 +15,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::JoinedNode;
-use super::{PlanningRound, WaitingOn, clones, database, limits, next_start, rescue};
+use super::{PlanningRound, WaitingOn, clones, database, detach, limits, next_start, rescue};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{
@@ -25,84 +27,101 @@ pub(crate) enum Judgement {
     Open(WaitingOn),
 }
 
+/// Judges one node that was dispatched under `grant` and has no verdict yet.
 pub(crate) fn judge(
     round: &PlanningRound<'_>,
     step: &Step,
     proof: &RequiredProof,
-    place: &JoinedNode<'_>,
+    joined: &JoinedNode<'_>,
     grant: Grant,
 ) -> Judgement {
-    let dispatched = place.entry.dispatched_at.unwrap_or(round.now);
-    let cloned = clones::waiting(round, place.node);
-    let answer = place
-        .answer(&round.operation.plugin, grant)
-        .filter(|_| cloned.is_none());
-    // A drained node is not verified, whatever it runs.
-    let drained = step.kind.reloads() && place.report.is_some_and(|r| r.status.drained);
-    // A container that is starting or ending is no failure of the release. If it has gone, another one takes its place.
-    let is_ephemeral = place
-        .record
-        .is_some_and(|record| record.ephemeral.is_some());
-    let is_down = place
-        .report
-        .is_none_or(|r| r.status.kong.state != KongState::Running);
-    let may_be_going = is_ephemeral && is_down && step.kind.reloads();
+    let dispatched_at = joined.entry.dispatched_at.unwrap_or(round.now);
+    let clone_wait = clones::check_node(round, joined.node);
+    // The answer of one of two clones says nothing about the other.
+    let answer = match clone_wait {
+        Some(_) => None,
+        None => joined.answer(&round.operation.plugin, grant),
+    };
 
-    // Until the agent has rolled back an unproven reload, it reports the former release, but Kong may run the new one.
-    let mut conditions = place
-        .report
-        .iter()
-        .flat_map(|report| &report.status.conditions);
-    let is_restoring = step.kind == StepKind::Restore
-        && !is_down
-        && conditions.any(|condition| condition.code == Code::PUT_BACK_DUE);
-
-    // The node's answer comes first, so that a proof counts even if the node is held or overdue by now.
-    if let Some(answer) = answer.filter(|a| !is_restoring && (!drained || a.failure.is_some())) {
-        if proof.is_given(place.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
-            return Judgement::Over(Verdict::Verified);
-        }
-        if let (Some(failure), false) =
-            (&answer.failure, step.kind.waits_for_ever() || may_be_going)
-        {
-            return Judgement::Over(Verdict::Failed(failure.clone()));
-        }
+    // The answer comes first, so that a proof counts even if the node is held or overdue by now.
+    if let Some(verdict) = answer.and_then(|answer| judge_answer(step, proof, joined, answer)) {
+        return Judgement::Over(verdict);
     }
 
-    let awaits_start = !is_ephemeral
-        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched));
+    let awaits_start = !joined.is_ephemeral()
+        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched_at));
     // Older members would not remember what such a node has left over.
     if round.state.feature_level >= Level::THREE
-        && (awaits_start || rescue::leaves_files(round, step, place.node, answer, dispatched))
+        && (awaits_start
+            || rescue::can_leave_files_behind(round, step, joined.node, answer, dispatched_at))
     {
         return Judgement::Over(Verdict::Excused);
     }
 
     // A held node returns before the deadline is checked, so it cannot time out.
-    if let Some(held) = limits::held(place.node, place.record, &round.operation.id) {
-        return Judgement::Open(held);
+    if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
+        return Judgement::Open(hold);
     }
 
+    let waiting = clone_wait.unwrap_or_else(|| explain_wait(round, joined, answer, dispatched_at));
+    let deadline_ms = round.operation.policy.node_deadline_ms;
     // A new leader fails no node until the agents have had time to report to it.
-    let waiting = cloned.unwrap_or_else(|| reason(round, place, answer, dispatched));
-    let overdue = round.now.since(dispatched) > round.operation.policy.node_deadline_ms;
-    let informed = round.now.since(round.fleet.leader_since) > GRACE_MS;
-    let will_be_excused = is_ephemeral && waiting.reason == Code::AGENT_UNREACHABLE;
-    if overdue && informed && !step.kind.waits_for_ever() && !will_be_excused {
-        if waiting.reason == Code::DATABASE_UNREACHABLE {
-            return Judgement::Over(Verdict::Failed(database::overdue(
-                &waiting,
-                round.operation.policy.node_deadline_ms,
-            )));
-        }
-        let message = format!(
-            "not finished within {} s; {}",
-            round.operation.policy.node_deadline_ms / 1000,
-            waiting.message
-        );
-        return Judgement::Over(Verdict::Failed(Failure::new(Code::NODE_DEADLINE, message)));
+    let is_overdue =
+        round.now.since(dispatched_at) > deadline_ms && round.fleet.is_grace_over(round.now);
+    let will_be_excused = joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE;
+    if is_overdue && !step.kind.waits_for_ever() && !will_be_excused {
+        return Judgement::Over(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
     Judgement::Open(waiting)
+}
+
+/// Returns the verdict that the answer alone justifies, if any.
+fn judge_answer(
+    step: &Step,
+    proof: &RequiredProof<'_>,
+    joined: &JoinedNode<'_>,
+    answer: &PluginStatus,
+) -> Option<Verdict> {
+    let status = &joined.report?.status;
+    let is_kong_running = status.kong.state == KongState::Running;
+
+    // Until the agent has rolled back an unproven reload, it reports the former release, but Kong may
+    // run the new one.
+    let is_restoring = step.kind == StepKind::Restore
+        && is_kong_running
+        && status
+            .conditions
+            .iter()
+            .any(|condition| condition.code == Code::PUT_BACK_DUE);
+    // A drained node is not verified, whatever it runs.
+    let is_drained = step.kind.reloads() && status.drained;
+    if is_restoring || (is_drained && answer.failure.is_none()) {
+        return None;
+    }
+
+    if proof.is_given(joined.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
+        return Some(Verdict::Verified);
+    }
+
+    // A container that is starting or ending is no failure of the release. If it has gone, another one
+    // takes its place.
+    let may_be_leaving = joined.is_ephemeral() && !is_kong_running && step.kind.reloads();
+    if step.kind.waits_for_ever() || may_be_leaving {
+        return None;
+    }
+    answer.failure.clone().map(Verdict::Failed)
+}
+
+fn deadline_failure(waiting: &WaitingOn, deadline_ms: u64) -> Failure {
+    if waiting.reason == Code::DATABASE_UNREACHABLE {
+        return database::deadline_failure(waiting, deadline_ms);
+    }
+    let message = format!(
+        "not finished within {} s; {}",
+        deadline_ms / 1000,
+        waiting.message
+    );
+    Failure::new(Code::NODE_DEADLINE, message)
 }
 
 /// What a node has to prove in a step. It is the same for all nodes of the step, so it is made once.
@@ -128,58 +147,79 @@ impl<'a> RequiredProof<'a> {
         }
     }
 
+    /// Whether the node's answer shows what the step requires.
     pub fn is_given(&self, node: &NodeId, answer: &PluginStatus) -> bool {
-        let loaded = |wanted: Option<&ReleaseRef>| match wanted {
-            Some(wanted) => {
-                answer.stage == Stage::Enabled
-                    && answer.loaded.as_ref().is_some_and(|l| l.is(wanted))
-            }
-            None => answer.stage < Stage::Enabled && answer.loaded.is_none(),
-        };
-        // Files that other people put there under this name do not come from the operation.
-        let theirs = || {
-            answer
-                .failure
-                .as_ref()
-                .is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS)
-        };
-        let before = || {
-            self.before
-                .as_ref()
-                .filter(|(_, target)| target.includes(node))
-                .map(|(r, _)| r)
-        };
-        let has = |wanted: &ReleaseRef| answer.staged.iter().any(|s| s.is(wanted));
         let release = self.release.as_ref();
-
         match self.kind {
-            StepKind::Stage => release.is_some_and(has),
-            StepKind::Preflight => {
-                release.is_some_and(|r| answer.preflighted.as_ref().is_some_and(|p| p.is(r)))
-            }
-            StepKind::Enable => release.is_some() && loaded(release),
-            StepKind::Disable => loaded(None),
-            // A node that joined with its own plugin of that name keeps it; the plugin is reported as found there.
-            StepKind::Purge => {
-                answer.staged.is_empty() && (answer.stage == Stage::Absent || theirs())
-            }
-            StepKind::Restore => loaded(before()) || (before().is_none() && theirs()),
-            StepKind::Unstage => match before() {
-                Some(before) => has(before) && answer.staged.len() == 1,
-                None => answer.staged.is_empty() && (answer.stage == Stage::Absent || theirs()),
+            StepKind::Stage => release.is_some_and(|release| is_staged(answer, release)),
+            StepKind::Preflight => release.is_some_and(|release| is_preflighted(answer, release)),
+            StepKind::Enable => release.is_some_and(|release| is_loaded(answer, release)),
+            StepKind::Disable => is_unloaded(answer),
+            StepKind::Purge => is_purged(answer),
+            StepKind::Restore => match self.former_release(node) {
+                Some(former) => is_loaded(answer, former),
+                None => is_unloaded(answer) || is_foreign(answer),
             },
+            StepKind::Unstage => match self.former_release(node) {
+                Some(former) => is_staged(answer, former) && answer.staged.len() == 1,
+                None => is_purged(answer),
+            },
+            // These steps have no nodes. The applier's scans end them.
             StepKind::Detach | StepKind::Attach => false,
         }
     }
+
+    fn former_release(&self, node: &NodeId) -> Option<&ReleaseRef> {
+        let (release, target) = self.before.as_ref()?;
+        target.includes(node).then_some(release)
+    }
 }
 
-fn reason(
+fn is_staged(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer.staged.iter().any(|staged| staged.is(release))
+}
+
+fn is_preflighted(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer
+        .preflighted
+        .as_ref()
+        .is_some_and(|checked| checked.is(release))
+}
+
+fn is_loaded(answer: &PluginStatus, release: &ReleaseRef) -> bool {
+    answer.stage == Stage::Enabled
+        && answer
+            .loaded
+            .as_ref()
+            .is_some_and(|loaded| loaded.is(release))
+}
+
+fn is_unloaded(answer: &PluginStatus) -> bool {
+    answer.stage < Stage::Enabled && answer.loaded.is_none()
+}
+
+/// Whether none of kctl's files is left. A node that joined with its own plugin of that name keeps it,
+/// and the plugin is reported as found there.
+fn is_purged(answer: &PluginStatus) -> bool {
+    answer.staged.is_empty() && (answer.stage == Stage::Absent || is_foreign(answer))
+}
+
+/// Whether other people put the plugin on the node, so that its files are not kctl's.
+pub(super) fn is_foreign(plugin: &PluginStatus) -> bool {
+    plugin
+        .failure
+        .as_ref()
+        .is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
+}
+
+/// Finds the most useful reason why a node that was dispatched at `since` has no verdict yet.
+fn explain_wait(
     round: &PlanningRound<'_>,
-    place: &JoinedNode<'_>,
+    joined: &JoinedNode<'_>,
     answer: Option<&PluginStatus>,
     since: Timestamp,
 ) -> WaitingOn {
-    let node = place.node;
+    let node = joined.node;
     let waiting = |reason: Code, message: String, since| WaitingOn {
         node: Some(node.clone()),
         reason,
@@ -188,16 +228,16 @@ fn reason(
     };
 
     // Liveness comes first: the last report of an unreachable agent may be out of date.
-    if round.fleet.liveness_of(place.report, round.now) != Liveness::Live {
-        let seen = round.fleet.seen_of(place.report);
+    if round.fleet.liveness_of(joined.report, round.now) != Liveness::Live {
+        let last_seen = round.fleet.last_seen_of(joined.report);
         let message = format!(
             "the agent of {node} has not been heard for {} s",
-            round.now.since(seen) / 1000
+            round.now.since(last_seen) / 1000
         );
-        return waiting(Code::AGENT_UNREACHABLE, message, seen);
+        return waiting(Code::AGENT_UNREACHABLE, message, last_seen);
     }
 
-    let status = place.report.map(|r| &r.status);
+    let status = joined.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
     // Files need no database, but an agent is slow while its Kong hangs.
     let needs_database = round
@@ -210,144 +250,137 @@ fn reason(
     {
         return waiting(outage.code.clone(), outage.message.clone(), since);
     }
-    let hook = status.and_then(|s| {
+    let hook_failure = status.and_then(|s| {
         s.conditions
             .iter()
             .find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
     });
-    if let Some(failure) = hook {
+    if let Some(failure) = hook_failure {
         return waiting(failure.code.clone(), failure.message.clone(), since);
     }
 
     // An install works without a running Kong, so that is the reason only if it takes long.
     let needs_kong =
         round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
-    match answer {
-        Some(PluginStatus {
-            waiting: Some(w), ..
-        }) if w.code == Code::AWAITS_START => waiting(Code::KONG_DOWN, w.message.clone(), since),
-        Some(PluginStatus {
-            waiting: Some(w), ..
-        }) => waiting(w.code.clone(), w.message.clone(), since),
-        _ if kong == KongState::Down && needs_kong => waiting(
-            Code::KONG_DOWN,
-            format!("Kong is not running on {node}"),
-            since,
-        ),
-        _ if kong == KongState::Stopped => waiting(
+    let agent_wait = answer.and_then(|answer| answer.waiting.as_ref());
+    let failure = answer.and_then(|answer| answer.failure.as_ref());
+    let (code, message) = match (agent_wait, failure) {
+        (Some(wait), _) if wait.code == Code::AWAITS_START => {
+            (Code::KONG_DOWN, wait.message.clone())
+        }
+        (Some(wait), _) => (wait.code.clone(), wait.message.clone()),
+        _ if kong == KongState::Down && needs_kong => {
+            (Code::KONG_DOWN, format!("Kong is not running on {node}"))
+        }
+        _ if kong == KongState::Stopped => (
             Code::KONG_STOPPED,
             format!("Kong's master process on {node} is stopped"),
-            since,
         ),
-        Some(PluginStatus {
-            failure: Some(f), ..
-        }) => waiting(f.code.clone(), f.message.clone(), since),
-        Some(answer) => waiting(
-            Code::IN_PROGRESS,
-            format!("{node} {}", answer.word.predicate()),
-            since,
-        ),
-        None => waiting(
-            Code::IN_PROGRESS,
-            format!("{node} has not started on it yet"),
-            since,
-        ),
-    }
+        (None, Some(failure)) => (failure.code.clone(), failure.message.clone()),
+        (None, None) => {
+            let progress = match answer {
+                Some(answer) => format!("{node} {}", answer.word.predicate()),
+                None => format!("{node} has not started on it yet"),
+            };
+            (Code::IN_PROGRESS, progress)
+        }
+    };
+    waiting(code, message, since)
 }
 
 /// Nodes that failed in a step that must succeed, and that should try again now.
-pub(crate) fn dispatch_again(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
+pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
     if !step.kind.waits_for_ever() {
         return Vec::new();
     }
-    let gave_up = |node: &NodeId, entry: &NodeStep| {
-        let Some(grant) = entry.grant else {
-            return false;
-        };
-        let rested = entry
-            .dispatched_at
-            .is_some_and(|at| round.now.since(at) > RETRY_MS);
-        rested
-            && round
-                .answer(node, grant)
-                .is_some_and(|a| a.failure.is_some())
-    };
     step.open_nodes()
-        .filter(|(n, e)| gave_up(n, e))
-        .map(|(n, _)| n.clone())
+        .filter(|(node, entry)| is_retry_due(round, node, entry))
+        .map(|(node, _)| node.clone())
         .collect()
 }
 
-/// What the barrier waits for besides the nodes' verdicts. Before files are deleted, all workers that may need them
-/// must have exited, and a scan made after the last node dropped the plugin must have found no entity.
-pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<Vec<WaitingOn>> {
-    if step.kind != StepKind::Disable {
-        return None;
-    }
-
-    let operation = round.operation;
-    let next = operation.steps.get(operation.cursor + 1)?;
-    let settled = step
-        .nodes
-        .values()
-        .filter_map(|n| n.finished_at)
-        .max()
-        .unwrap_or_default();
-    fence::grant(round.state, operation, operation.cursor)?;
-    if let Some(waiting) =
-        super::detach::fence(round, settled).filter(|_| !Mutant::SkipFinalScan.is_planted())
-    {
-        return Some(vec![waiting]);
-    }
-
-    if next.kind != StepKind::Purge {
-        return None;
-    }
-    let lingering = |node: &NodeId| {
-        let status = round
-            .heard(node)
-            .and_then(|r| r.status.plugins.get(&operation.plugin));
-        match status.map(|p| p.old_workers) {
-            Some(0) => None,
-            Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
-            Some(n) => {
-                let workers = plural::count(n, "old worker");
-                let run = plural::verb(n, "run");
-                Some(format!("{workers} of Kong still {run} on {node}"))
-            }
-            None => Some(format!("{node} has not reported its old workers yet")),
-        }
+fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> bool {
+    let Some(grant) = entry.grant else {
+        return false;
     };
-    let waiting: Vec<_> = operation
+    entry
+        .dispatched_at
+        .is_some_and(|at| round.now.since(at) > RETRY_MS)
+        && round
+            .answer(node, grant)
+            .is_some_and(|answer| answer.failure.is_some())
+}
+
+/// Returns what a wave of a removal waits for besides its nodes' verdicts.
+///
+/// The Admin API fence needs a scan that began after the last node dropped the plugin, and found no
+/// entity. The unload barrier comes before files are deleted, so it also needs all workers that may
+/// use those files to have exited.
+pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> Vec<WaitingOn> {
+    let operation = round.operation;
+    if fence::required_scan(round.state, operation, operation.cursor).is_none() {
+        return Vec::new();
+    }
+
+    let since = step.last_verdict_at().unwrap_or_default();
+    if let Some(waiting) = detach::check_final_scan(round, since)
+        && !Mutant::SkipFinalScan.is_planted()
+    {
+        return vec![waiting];
+    }
+
+    let next_step = operation.steps.get(operation.cursor + 1);
+    if next_step.is_none_or(|next| next.kind != StepKind::Purge) {
+        return Vec::new();
+    }
+    operation
         .touched(&[StepKind::Disable])
         .iter()
         .filter(|node| !operation.interventions.excused.contains_key(*node))
         // A node that has gone cannot be asked any more.
         .filter(|node| round.state.nodes.contains_key(*node) && !operation.has_departed(node))
-        .filter_map(|node| {
-            let message = lingering(node)?;
-            let is_live = round.fleet.liveness(node, round.now) == Liveness::Live;
-            let reason = if is_live {
-                Code::OLD_WORKERS
-            } else {
-                Code::AGENT_UNREACHABLE
-            };
-            Some(WaitingOn {
-                node: Some(node.clone()),
-                reason,
-                message,
-                since: settled,
-            })
-        })
-        .collect();
-    (!waiting.is_empty()).then_some(waiting)
+        .filter_map(|node| check_old_workers(round, node, since))
+        .collect()
 }
 
-pub(crate) fn summary(operation: &Operation, step: &Step) -> String {
-    let all = step.nodes.len();
+/// Returns the wait for a node that may still have workers with the plugin.
+fn check_old_workers(
+    round: &PlanningRound<'_>,
+    node: &NodeId,
+    since: Timestamp,
+) -> Option<WaitingOn> {
+    let plugin = round
+        .current_report(node)
+        .and_then(|report| report.status.plugins.get(&round.operation.plugin));
+    let message = match plugin.map(|plugin| plugin.old_workers) {
+        Some(0) => return None,
+        Some(_) if Mutant::OldWorkersIgnored.is_planted() => return None,
+        Some(count) => {
+            let workers = plural::count(count, "old worker");
+            let run = plural::verb(count, "run");
+            format!("{workers} of Kong still {run} on {node}")
+        }
+        None => format!("{node} has not reported its old workers yet"),
+    };
+    let reason = if round.fleet.liveness(node, round.now) == Liveness::Live {
+        Code::OLD_WORKERS
+    } else {
+        Code::AGENT_UNREACHABLE
+    };
+    Some(WaitingOn {
+        node: Some(node.clone()),
+        reason,
+        message,
+        since,
+    })
+}
+
+/// Words the result of a step, such as "3/3 nodes run it".
+pub(crate) fn summarize(operation: &Operation, step: &Step) -> String {
+    let total = step.nodes.len();
     let verified = step.verified_nodes().count();
-    let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(all, verb));
-    let what = match step.kind {
+    let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(total, verb));
+    let result = match step.kind {
         StepKind::Stage => format!("{have} the files"),
         StepKind::Preflight => "loaded it in a scratch Kong".to_owned(),
         StepKind::Enable => format!("{run} it"),
@@ -359,5 +392,5 @@ pub(crate) fn summary(operation: &Operation, step: &Step) -> String {
         StepKind::Restore => format!("{are} as before"),
         StepKind::Detach | StepKind::Attach => String::new(),
     };
-    format!("{verified}/{} {what}", plural::count(all, "node"))
+    format!("{verified}/{} {result}", plural::count(total, "node"))
 }

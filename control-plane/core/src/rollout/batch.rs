@@ -1,4 +1,5 @@
-//! Coordinates the operations of a batch.
+//! Coordinates a *batch*: the operations that one command started for several plugins. They are each
+//! other's *siblings*.
 //!
 //! They wait for each other before the preflight and before each wave, so that a node starts one scratch Kong and reloads
 //! once for all of them. They take their last step together, and roll back together.
@@ -13,23 +14,23 @@ use crate::state::command::Command;
 use crate::state::operation::{Operation, Phase, Step, StepKind};
 
 /// Rolls the operation back if another one of its batch does, whatever it waits for.
-pub(crate) fn follow(round: &PlanningRound<'_>) -> Option<Command> {
+pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return None;
     }
     let other = batch::rolled_back_sibling(round.state, operation)?;
-    let why = other
+    let cause = other
         .error
         .as_ref()
         .map(|e| format!(": {} {}", e.code, e.message))
         .unwrap_or_default();
     let message = format!(
-        "{} is changed by the same command and rolls back{why}",
+        "{} is changed by the same command and rolls back{cause}",
         other.plugin
     );
     let error = Failure::new(Code::BATCH_WENT_BACK, message);
-    Some(round.reroute(
+    Some(round.reroute_command(
         Phase::RollingBack,
         Some(error),
         runbook::abort(round.state, operation),
@@ -37,69 +38,91 @@ pub(crate) fn follow(round: &PlanningRound<'_>) -> Option<Command> {
 }
 
 /// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.
-pub(crate) fn last_step(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    let other = batch::behind(round.state, round.operation)
-        .filter(|_| !Mutant::BatchInHalves.is_planted())?;
+pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    if Mutant::BatchInHalves.is_planted() {
+        return None;
+    }
+    let other = batch::find_unready_sibling(round.state, round.operation)?;
     let message = format!(
         "this operation finishes together with the one for {}, which is not ready yet (operation {})",
         other.plugin, other.id
     );
-    Some(waits(round.operation, message))
+    Some(waiting_on_batch(round.operation, message))
 }
 
-pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
+pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> WaitingOn {
     WaitingOn {
         node: None,
         reason: Code::BATCH_BEHIND,
         message,
-        since: operation.progressed_at(),
+        since: operation.last_progress_at(),
     }
 }
 
 /// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
 /// waits, so one always moves unless it is paused.
-pub(crate) fn behind(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
+pub(crate) fn check_siblings_caught_up(
+    round: &PlanningRound<'_>,
+    step: &Step,
+) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_shared = step.kind.in_waves() || step.kind == StepKind::Preflight;
-    let begins = is_shared && step.nodes.values().all(|n| n.grant.is_none());
-    let here = place(operation).filter(|_| begins && operation.phase == Phase::Progressing)?;
-    let late = batch::others(round.state, operation)
-        .filter(|o| {
-            matches!(o.phase, Phase::Progressing | Phase::Paused) && !stands_in_line(round, o)
-        })
-        .find(|o| place(o).is_some_and(|there| there < here))?;
+    let is_about_to_begin = is_shared && step.nodes.values().all(|entry| entry.grant.is_none());
+    if !is_about_to_begin || operation.phase != Phase::Progressing {
+        return None;
+    }
+    let own_position = Position::of(operation)?;
+    let lagging_sibling = batch::siblings(round.state, operation)
+        .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
+        .filter(|other| !is_queued_for_applier(round, other))
+        .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, which is still behind (operation {})",
-        late.plugin, late.id
+        lagging_sibling.plugin, lagging_sibling.id
     );
-    Some(waits(operation, message))
+    Some(waiting_on_batch(operation, message))
 }
 
-/// The wave that the operation is at, 0 before the first one, and whether it is at the preflight; `None` once no wave is left.
-fn place(operation: &Operation) -> Option<(u32, bool)> {
-    let rest = operation.steps.get(operation.cursor..)?;
-    let current = rest.first()?;
-    let comes = rest.iter().any(|s| s.kind.in_waves());
-    let wave = if current.kind.in_waves() {
-        current.wave
-    } else {
-        0
-    };
-    comes.then_some((wave, current.kind == StepKind::Preflight))
+/// How far an operation has got. The order is: staging, the preflight, then each wave.
+#[derive(PartialEq, PartialOrd)]
+struct Position {
+    /// 0 before the first wave.
+    wave: u32,
+    is_at_preflight: bool,
+}
+
+impl Position {
+    /// Returns `None` once no wave is left.
+    fn of(operation: &Operation) -> Option<Self> {
+        let current = operation.current()?;
+        let remaining_steps = &operation.steps[operation.cursor..];
+        if !remaining_steps.iter().any(|step| step.kind.in_waves()) {
+            return None;
+        }
+        Some(Self {
+            wave: if current.kind.in_waves() {
+                current.wave
+            } else {
+                0
+            },
+            is_at_preflight: current.kind == StepKind::Preflight,
+        })
+    }
 }
 
 /// Whether the operation may have to wait in line for its applier. A node works on one entity task at a time, and this
 /// one has a task of another operation too.
-fn stands_in_line(round: &PlanningRound<'_>, operation: &Operation) -> bool {
-    let node = |o: &Operation| o.applier.as_ref().map(|a| a.node.clone());
-    let detaches = operation
+fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
+    let Some(applier) = &operation.applier else {
+        return false;
+    };
+    let is_detaching = operation
         .current()
-        .is_some_and(|s| s.kind == StepKind::Detach);
-    detaches
-        && node(operation).is_some_and(|here| {
-            round
-                .state
-                .live_operations()
-                .any(|o| o.id != operation.id && node(o).as_ref() == Some(&here))
-        })
+        .is_some_and(|step| step.kind == StepKind::Detach);
+    let mut other_appliers = round
+        .state
+        .live_operations()
+        .filter(|other| other.id != operation.id)
+        .filter_map(|other| other.applier.as_ref());
+    is_detaching && other_appliers.any(|other| other.node == applier.node)
 }

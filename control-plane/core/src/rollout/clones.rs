@@ -1,4 +1,5 @@
-//! Two machines under one node id. A proof of one says nothing about the other, so no barrier accepts it.
+//! Stops an operation at *clones*: two machines that run under one node id. The report of one says
+//! nothing about the other, so no barrier accepts it.
 //!
 //! Clones share the installation. The leader finds one when a second process of a connected agent asks for a session
 //! (`Inventory::check_clone`). That is soft state: a new leader finds the clone again within seconds.
@@ -16,35 +17,42 @@ pub fn message(node: &NodeId) -> String {
     format!("two agents run as node {node}, and kctl sees the Kong of only one")
 }
 
-/// The answer to the second agent.
+/// The error that the second agent gets.
 pub fn fault(node: &NodeId) -> Fault {
     Fault::new(CODE, message(node))
 }
 
-pub(super) fn waiting(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {
-    round.fleet.is_cloned(node, round.now).then(|| WaitingOn {
+/// Returns the wait for the node, if it is cloned.
+pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {
+    if !round.fleet.is_cloned(node, round.now) {
+        return None;
+    }
+    let message = if round.fleet.refused.contains_key(node) {
+        format!(
+            "one of two copies of the agent of {node} has stopped; to go on with the other: kctl node approve {node}"
+        )
+    } else {
+        message(node)
+    };
+    Some(WaitingOn {
         node: Some(node.clone()),
         reason: CODE,
-        message: if round.fleet.refused.contains_key(node) { format!("one of two copies of the agent of {node} has stopped; to go on with the other: kctl node approve {node}") } else { message(node) },
-        since: round.operation.progressed_at(),
+        message,
+        since: round.operation.last_progress_at(),
     })
 }
 
-/// Why the barrier waits although every node has its verdict: a clone may appear after its node was verified.
-pub(super) fn before_passing(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+/// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone may
+/// appear after its node was verified.
+pub(super) fn check_operation(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
-    let takes_part = |node: &&NodeId| {
-        operation.phase != Phase::RollingBack
-            && operation
-                .steps
-                .iter()
-                .any(|step| step.nodes.contains_key(*node))
-            && !operation.unserved().contains(*node)
-    };
+    if operation.phase == Phase::RollingBack {
+        return None;
+    }
     round
         .fleet
         .clones
         .keys()
-        .filter(takes_part)
-        .find_map(|node| waiting(round, node))
+        .filter(|node| operation.is_in_any_step(node) && !operation.unserved().contains(*node))
+        .find_map(|node| check_node(round, node))
 }

@@ -1,118 +1,109 @@
 //! Decides which node writes the plugin configurations of a group, and when Kong has them all.
 //!
-//! The node writes under the lease that appliers use. When a revision is applied, the node gets a new grant. An
-//! agent with the old grant then cannot overwrite later changes in Kong. After a restore, agents only compare.
+//! A new revision passes through three commands:
+//!
+//! 1. `AssignConfigApplier` chooses the *applier*, which writes under a lease. In a group with
+//!    declarative files, every node writes its own file under the applier's grant.
+//! 2. `ConcludeConfigs` records that Kong has the revision. The applier then gets a new grant, so an
+//!    agent with the old one cannot overwrite later changes in Kong.
+//! 3. `ConcludeWatch` records what the revision did to the traffic.
+//!
+//! After the cluster was restored from a backup, agents only compare.
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, HealReport};
+use kctl_shared::configs::ConfigReport;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
-use super::applier::{self, Choice};
+use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended};
-use crate::state::model::{ClusterState, Group, Node};
+use crate::state::model::{ClusterState, Node};
 
-/// The next command for each group whose configurations need one.
+/// Plans the next commands for each group whose configurations need some.
 pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
-    let groups = state
-        .groups
-        .iter()
-        .filter(|(_, record)| record.configs.current().is_some());
-    let next = |(group, record): (&GroupName, &Group)| {
-        healed(state, fleet, group, &record.configs)
-            .chain(next(state, fleet, now, group, &record.configs))
-            .collect::<Vec<_>>()
-    };
-    let watched = state.groups.iter().filter_map(|(group, record)| {
-        let newest = record.configs.newest()?;
-        let Progress::Over(outcome) = revision::watch(state, fleet, now, group, newest)? else {
-            return None;
-        };
-        Some(Command::ConcludeWatch {
-            group: group.clone(),
-            revision: newest.number,
-            outcome,
-        })
-    });
-    groups.flat_map(next).chain(watched).collect()
+    let mut commands = Vec::new();
+    for (group, record) in &state.groups {
+        let configs = &record.configs;
+        if configs.current().is_none() {
+            continue;
+        }
+        for node in writers(state, group, configs) {
+            commands.extend(plan_heal_record(state, fleet, group, configs, node));
+        }
+        commands.extend(plan_writing(state, fleet, now, group, configs));
+    }
+
+    for (group, record) in &state.groups {
+        if let Some(newest) = record.configs.newest()
+            && let Some(Progress::Over(outcome)) =
+                revision::evaluate_watch(state, fleet, now, group, newest)
+        {
+            commands.push(Command::ConcludeWatch {
+                group: group.clone(),
+                revision: newest.number,
+                outcome,
+            });
+        }
+    }
+    commands
 }
 
-/// Records for the audit log what nodes have restored since its last record.
-fn healed<'a>(
-    state: &'a ClusterState,
-    fleet: &'a Fleet,
-    group: &'a GroupName,
-    configs: &'a Configs,
-) -> impl Iterator<Item = Command> {
-    workers(state, group, configs).filter_map(move |node| {
-        let report = report_of(state, fleet, configs, node)?;
-        let is_new = |healed: &&HealReport| {
-            configs
-                .healed
-                .get(node)
-                .is_none_or(|known| *known < healed.at)
-        };
-        let healed = report.healed.as_ref().filter(is_new)?.clone();
-        Some(Command::RecordHealed {
-            group: group.clone(),
-            node: node.clone(),
-            answer: report.grant,
-            healed,
-        })
+/// Plans an audit record if the node has *healed* configurations since its last record, that is,
+/// restored what others had changed.
+fn plan_heal_record(
+    state: &ClusterState,
+    fleet: &Fleet,
+    group: &GroupName,
+    configs: &Configs,
+    node: &NodeId,
+) -> Option<Command> {
+    let report = report_of(state, fleet, configs, node)?;
+    let healed = report.healed.as_ref()?;
+    if configs.is_heal_recorded(node, healed.at) {
+        return None;
+    }
+    Some(Command::RecordHealed {
+        group: group.clone(),
+        node: node.clone(),
+        answer: report.grant,
+        healed: healed.clone(),
     })
 }
 
-fn next(
+/// Keeps an applier assigned, and concludes the revision that it writes.
+fn plan_writing(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
     group: &GroupName,
     configs: &Configs,
 ) -> Option<Command> {
-    let able = |node: &NodeId| state.stays(node) && fleet.configures(node, now);
-    // An ephemeral node may be back, with a new lease, just when it is taken for silent.
-    let is_silent = |node: &NodeId| state.nodes.get(node).and_then(Node::silent_since).is_some();
-    // The former applier may write until its lease has expired. One that reports that its Kong is down cannot write.
-    let is_heard = |node: &NodeId| fleet.liveness(node, now) == Liveness::Live && !is_silent(node);
-    let current = configs
-        .applier
-        .as_ref()
-        .map(|(node, _)| (node, is_heard(node)));
+    let current = configs.applier.as_ref().map(|(node, _)| {
+        // An ephemeral node may be back, with a new lease, just when it is taken for silent.
+        let is_silent = state.nodes.get(node).and_then(Node::silent_since).is_some();
+        // An applier that is out of touch may write until its lease has expired. One that reports that its
+        // Kong is down cannot write.
+        let may_be_writing = is_silent || fleet.liveness(node, now) != Liveness::Live;
+        CurrentApplier {
+            node,
+            may_be_writing,
+        }
+    });
     let candidates = state
         .staying_in(group)
         .filter(|(_, node)| node.hold.is_none());
+    let is_able = |node: &NodeId| state.stays(node) && fleet.configures(node, now);
 
-    match applier::choose(fleet, now, current, candidates, able) {
-        Choice::Keep => {
-            configs.newest().filter(|r| r.applied.is_none())?;
-            let reports =
-                workers(state, group, configs).map(|node| report_of(state, fleet, configs, node));
-            let except = suspended(state, state.groups.get(group)?);
-            let is_answer = |r: &&ConfigReport| {
-                r.is_done()
-                    && r.except == except
-                    && data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped).is_none()
-            };
-            let reports: Vec<&ConfigReport> = reports
-                .map(|r| r.filter(is_answer))
-                .collect::<Option<_>>()?;
-            let refused = reports.iter().flat_map(|r| r.refused.clone()).collect();
-            let answer = reports.first()?.grant;
-            Some(Command::ConcludeConfigs {
-                group: group.clone(),
-                answer,
-                refused,
-                except,
-            })
-        }
+    match applier::choose(fleet, now, current, candidates, is_able) {
+        Choice::Keep => plan_conclusion(state, fleet, now, group, configs),
         Choice::AwaitLease(_) => None,
-        Choice::Among(able) => {
-            let node = *able.first()?;
+        Choice::Among(successors) => {
+            let node = *successors.first()?;
             let replaces = configs.applier.as_ref().map(|(_, grant)| *grant);
             Some(Command::AssignConfigApplier {
                 group: group.clone(),
@@ -123,8 +114,44 @@ fn next(
     }
 }
 
+/// Concludes the newest revision once every writer has finished, and its data planes have followed.
+fn plan_conclusion(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    group: &GroupName,
+    configs: &Configs,
+) -> Option<Command> {
+    if configs.newest()?.applied.is_some() {
+        return None;
+    }
+    let except = suspended(state, state.groups.get(group)?);
+    let mut reports = Vec::new();
+    for node in writers(state, group, configs) {
+        let report = report_of(state, fleet, configs, node)?;
+        let is_final = report.is_done()
+            && report.except == except
+            && data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
+                .is_none();
+        if !is_final {
+            return None;
+        }
+        reports.push(report);
+    }
+
+    Some(Command::ConcludeConfigs {
+        group: group.clone(),
+        answer: reports.first()?.grant,
+        refused: reports
+            .iter()
+            .flat_map(|report| report.refused.clone())
+            .collect(),
+        except,
+    })
+}
+
 /// The nodes that write the configurations: the applier, or all nodes with a declarative file of their own.
-pub(super) fn workers<'a>(
+pub(super) fn writers<'a>(
     state: &'a ClusterState,
     group: &'a GroupName,
     configs: &'a Configs,
@@ -137,6 +164,7 @@ pub(super) fn workers<'a>(
 }
 
 /// The applier's report, if it answers the present grant.
+// RENAME: applier_report
 pub fn report<'a>(
     state: &ClusterState,
     fleet: &'a Fleet,
@@ -145,6 +173,7 @@ pub fn report<'a>(
     report_of(state, fleet, configs, &configs.applier.as_ref()?.0)
 }
 
+/// The node's report, if it answers the applier's present grant.
 pub(super) fn report_of<'a>(
     state: &ClusterState,
     fleet: &'a Fleet,
@@ -152,7 +181,7 @@ pub(super) fn report_of<'a>(
     node: &NodeId,
 ) -> Option<&'a ConfigReport> {
     let (_, grant) = configs.applier.as_ref()?;
-    let report = node_lookup::present(state.nodes.get(node), fleet.reports.get(node))?;
+    let report = node_lookup::current_report(state.nodes.get(node), fleet.reports.get(node))?;
     report.status.configs.as_ref().filter(|r| r.grant == *grant)
 }
 
@@ -164,16 +193,12 @@ pub fn is_comparing(
     group: &GroupName,
     configs: &Configs,
 ) -> bool {
-    let is_group_held = state
-        .groups
-        .get(group)
-        .is_some_and(|group| group.hold.is_some());
-    if configs.current().is_none() || is_group_held {
+    if configs.current().is_none() || state.is_group_held(group) {
         return false;
     }
-    let mut able = workers(state, group, configs)
+    let mut active_writers = writers(state, group, configs)
         .filter(|node| fleet.configures(node, now) && !state.is_held(node));
-    able.any(|node| {
+    active_writers.any(|node| {
         report_of(state, fleet, configs, node).is_none_or(|report| match &report.waiting {
             // An agent that has just started gets its lease with the first heartbeat.
             Some(why) => why.code == Code::LEASE_LOST,
@@ -183,6 +208,7 @@ pub fn is_comparing(
 }
 
 /// Why the newest revision is not in Kong yet, or why its watch goes on.
+// RENAME: explain_wait
 pub fn waiting(
     state: &ClusterState,
     fleet: &Fleet,
@@ -191,7 +217,7 @@ pub fn waiting(
     configs: &Configs,
 ) -> Option<WaitingOn> {
     if let Some(Progress::Open(waiting)) =
-        revision::watch(state, fleet, now, group, configs.newest()?)
+        revision::evaluate_watch(state, fleet, now, group, configs.newest()?)
     {
         return Some(waiting);
     }
@@ -204,12 +230,15 @@ pub fn waiting(
     };
 
     // Holds come first: they block the write whatever the nodes report.
-    if state.groups.get(group).is_some_and(|g| g.hold.is_some()) {
+    if state.is_group_held(group) {
         let message = format!("group {group} is held; to continue: kctl group unhold {group}");
         return Some(waiting(None, Code::GROUP_HELD, message));
     }
-    let is_held = |(_, node): &(&NodeId, &Node)| configs.in_files && node.hold.is_some();
-    if let Some((node, _)) = state.staying_in(group).find(is_held) {
+    if configs.in_files
+        && let Some((node, _)) = state
+            .staying_in(group)
+            .find(|(_, node)| node.hold.is_some())
+    {
         let message = format!("node {node} is held; to continue: kctl node unhold {node}");
         return Some(waiting(Some(node), Code::NODE_HELD, message));
     }
@@ -231,14 +260,16 @@ pub fn waiting(
     };
 
     // Report on a node that has not finished, or on the applier if all have.
-    let open =
-        |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
-    let node = workers(state, group, configs).find(open).unwrap_or(node);
+    let node = writers(state, group, configs)
+        .find(|node| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done))
+        .unwrap_or(node);
     let report = report_of(state, fleet, configs, node);
-    let late =
-        report.and_then(|r| data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
-    if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
-        return Some(waiting(late.node, data_planes::BEHIND, late.message));
+    if let Some(report) = report
+        && report.is_done()
+        && let Some(plane) =
+            data_planes::find_lagging(state, fleet, now, &report.late, WaitUntil::Stopped)
+    {
+        return Some(waiting(plane.node, data_planes::BEHIND, plane.message));
     }
     if let Some(why) = report.and_then(|r| r.waiting.as_ref()) {
         return Some(waiting(Some(node), why.code.clone(), why.message.clone()));

@@ -1,11 +1,14 @@
-//! Data planes that may still run a former configuration.
+//! Decides which data planes a change of configurations waits for.
+//!
+//! In Kong's hybrid mode, data planes get their configuration from a Kong control plane. The agent
+//! there reports the *late* ones, which may still run a former configuration.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::spec::{KongState, LatePlane};
+use kctl_shared::spec::LatePlane;
 use kctl_shared::time::Timestamp;
 
-use super::fleet::{Fleet, Liveness};
+use super::fleet::Fleet;
 use crate::state::model::ClusterState;
 
 pub(crate) const BEHIND: Code = Code::DATA_PLANE_BEHIND;
@@ -28,7 +31,7 @@ pub(crate) enum WaitUntil {
 
 /// The first data plane to wait for. One that is not connected to its control plane counts only if an agent runs beside it:
 /// the others cannot be told from machines that no longer exist.
-pub(crate) fn behind<'a>(
+pub(crate) fn find_lagging<'a>(
     state: &'a ClusterState,
     fleet: &'a Fleet,
     now: Timestamp,
@@ -36,23 +39,45 @@ pub(crate) fn behind<'a>(
     until: WaitUntil,
 ) -> Option<LaggingPlane<'a>> {
     late.iter().find_map(|plane| {
-        let is_it = |node: &&NodeId| fleet.status(node).is_some_and(|s| s.kong.plane == plane.id);
-        let node = state.nodes.keys().filter(|_| !plane.id.is_empty()).find(is_it);
+        let node = find_node(state, fleet, plane);
         let name = node.map_or_else(|| plane.name.clone(), ToString::to_string);
         if plane.connected {
-            let message = format!(
-                "data plane {name} still runs the former configuration; if this lasts, see its error log"
-            );
-            return Some(LaggingPlane { node, message });
+            return Some(LaggingPlane {
+                node,
+                message: describe_outdated(&name),
+            });
         }
-        let counts = |node: &NodeId| {
-            let runs = || fleet.status(node).is_some_and(|s| s.kong.state == KongState::Running);
-            until == WaitUntil::Gone || fleet.liveness(node, now) == Liveness::Live && runs()
-        };
-        let node = node.filter(|node| counts(node))?;
-        let message = format!(
-            "data plane {name} has lost its control plane and keeps the former configuration until it is connected again"
-        );
-        Some(LaggingPlane { node: Some(node), message })
+        let node = node?;
+        if until == WaitUntil::Stopped && !fleet.is_kong_running(node, now) {
+            return None;
+        }
+        Some(LaggingPlane {
+            node: Some(node),
+            message: describe_disconnected(&name),
+        })
     })
+}
+
+/// Finds the node whose Kong is this data plane.
+fn find_node<'a>(state: &'a ClusterState, fleet: &Fleet, plane: &LatePlane) -> Option<&'a NodeId> {
+    if plane.id.is_empty() {
+        return None;
+    }
+    state.nodes.keys().find(|node| {
+        fleet
+            .status(node)
+            .is_some_and(|status| status.kong.plane == plane.id)
+    })
+}
+
+fn describe_outdated(name: &str) -> String {
+    format!(
+        "data plane {name} still runs the former configuration; if this lasts, see its error log"
+    )
+}
+
+fn describe_disconnected(name: &str) -> String {
+    format!(
+        "data plane {name} has lost its control plane and keeps the former configuration until it is connected again"
+    )
 }

@@ -14,11 +14,10 @@ use kctl_shared::time::Timestamp;
 use super::fleet::{Fleet, Liveness};
 use super::gate::WaveGate;
 use super::{PlanningRound, WaitingOn};
-use crate::state::command::Command;
 use crate::state::operation::{Phase, Step, StepKind};
 
 /// The wait for the node's database, if its agent reports an outage.
-pub(super) fn outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<WaitingOn> {
+pub(super) fn check_outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<WaitingOn> {
     let report = fleet.reports.get(node)?;
     let outage = report.status.database_outage()?;
     (fleet.liveness_of(Some(report), now) == Liveness::Live).then(|| WaitingOn {
@@ -30,7 +29,7 @@ pub(super) fn outage(fleet: &Fleet, node: &NodeId, now: Timestamp) -> Option<Wai
 }
 
 /// The failure of a wait for the database that has reached its deadline.
-pub(super) fn overdue(outage: &WaitingOn, deadline_ms: u64) -> Failure {
+pub(super) fn deadline_failure(outage: &WaitingOn, deadline_ms: u64) -> Failure {
     let message = format!(
         "the database was not back within the deadline of {} s: {}",
         deadline_ms / 1000,
@@ -40,9 +39,10 @@ pub(super) fn overdue(outage: &WaitingOn, deadline_ms: u64) -> Failure {
 }
 
 /// Keeps a wave from passing while one of its nodes cannot show whether the release is healthy.
-pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+pub(super) fn evaluate_gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
-    let is_checked = operation.policy.watches() || operation.cursor + 1 < operation.steps.len();
+    // A wave's health matters only for a watch on traffic, or before a further step.
+    let is_checked = operation.policy.is_watched() || operation.cursor + 1 < operation.steps.len();
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
     if step.kind != StepKind::Enable
         || operation.phase != Phase::Progressing
@@ -56,16 +56,13 @@ pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let mut failures = BTreeMap::new();
     let mut gate = WaveGate::Open;
     for (node, entry) in step.verified_nodes() {
-        let Some(outage) = outage(round.fleet, node, round.now) else {
+        let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
         };
         // A retry gets a whole deadline.
-        if round
-            .now
-            .since(outage.since.max(entry.dispatched_at.unwrap_or_default()))
-            > deadline_ms
-        {
-            failures.insert(node.clone(), overdue(&outage, deadline_ms));
+        let waiting_since = outage.since.max(entry.dispatched_at.unwrap_or_default());
+        if round.now.since(waiting_since) > deadline_ms {
+            failures.insert(node.clone(), deadline_failure(&outage, deadline_ms));
         }
         round.waiting.push(outage);
         gate = WaveGate::Closed(None);
@@ -73,14 +70,10 @@ pub(super) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     if failures.is_empty() {
         return gate;
     }
-    WaveGate::Closed(Some(Command::Relapse {
-        operation: operation.id.clone(),
-        step: operation.cursor,
-        failures,
-    }))
+    WaveGate::Closed(Some(round.relapse_command(failures)))
 }
 
-/// Replaces the waits for the database by one, which comes first.
+/// Merges the nodes' waits for the database into one, and puts it first in the list.
 pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
     let outages: Vec<_> = waits
         .extract_if(.., |wait| wait.reason == Code::DATABASE_UNREACHABLE)

@@ -1,11 +1,17 @@
-//! Handles Kong's plugin entities during a removal: which node works on them, which ones may be deleted, when none is
-//! left, and what happens if one is created again.
+//! Gets a plugin's configurations (*entities*) out of Kong during a removal, and keeps them out.
 //!
-//! One node, the *applier*, changes entities under a lease. Removals that run together choose different appliers
-//! where they can.
+//! One node, the *applier*, scans and deletes entities under a lease. Removals that run together
+//! choose different appliers where they can. In the *detach* step,
 //!
-//! Detaching ends at barrier B1, after two complete scans that find nothing. `--step` holds the operation *before* that
-//! barrier, because a barrier that was passed days ago proves nothing.
+//! 1. the applier scans Kong, and saves the entities that it finds,
+//! 2. the leader records their ids in the log, which allows the applier to delete them, and
+//! 3. the *detach barrier* passes after two complete scans that find nothing, once Kong's workers have
+//!    had time to notice.
+//!
+//! The applier goes on scanning in later steps. If an entity appears again, the removal starts over.
+//!
+//! `--step` pauses the operation *before* the barrier, because a barrier that was passed days ago
+//! proves nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,35 +21,37 @@ use kctl_shared::plural;
 use kctl_shared::spec::{EntityReport, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
-use super::applier::{self, Choice};
+use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, LaggingPlane, WaitUntil};
 use super::fleet::{AgentReport, Liveness};
-use super::{PlanningRound, WaitingOn, limits, runbook, traffic};
+use super::{PlanningRound, WaitingOn, limits, runbook, served, traffic};
 use crate::state::command::Command;
-use crate::state::operation::{EntityWork, Phase, Step, StepKind};
+use crate::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 
 pub use super::lease::LEASE_MS;
 
 /// Complete scans in sequence that must find nothing.
 const EMPTY_SCANS: u64 = 2;
-/// How often entities may reappear before the operation stops and reports it.
-const MAX_RERECORDED: u32 = 3;
+/// How often the removal may start over for a re-created entity, before it stops and reports that.
+const MAX_RESTARTS: usize = 3;
+/// The same for how often further entities may be recorded, over all detach steps.
+const MAX_RERECORDED: u32 = 9;
 
 /// Keeps an applier assigned, and returns the operation to the detach step if an entity appears after that barrier.
 ///
 /// `appliers`: nodes that work on entities for any operation.
-pub(crate) fn watch(
+pub(crate) fn plan_entity_work(
     round: &mut PlanningRound<'_>,
     step: &Step,
     appliers: &mut BTreeSet<NodeId>,
 ) -> Option<Command> {
     let operation = round.operation;
     let work = operation.entity_work()?;
-    if copies(round) {
+    if has_only_data_planes(round) {
         return None;
     }
 
-    if let Some(command) = keep_applier(round, appliers) {
+    if let Some(command) = plan_applier(round, appliers) {
         return Some(command);
     }
 
@@ -51,7 +59,8 @@ pub(crate) fn watch(
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
-    let found = applier_report(round)?.0.entities.len();
+    let (task, _) = applier_report(round)?;
+    let found = task.entities.len();
     if found == 0 {
         return None;
     }
@@ -61,10 +70,10 @@ pub(crate) fn watch(
         .iter()
         .filter(|s| s.kind == StepKind::Detach)
         .count();
-    if attempts > MAX_RERECORDED as usize {
-        return round.wait(recreated(round, found));
+    if attempts > MAX_RESTARTS {
+        return round.wait(waiting_on_recreated_entities(round, found));
     }
-    Some(round.reroute(
+    Some(round.reroute_command(
         Phase::Progressing,
         None,
         runbook::detach_again(round.state, operation),
@@ -76,35 +85,35 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
 
     // A group of data planes has no entities to delete, and no Admin API for an applier.
-    if copies(round) {
+    if has_only_data_planes(round) {
         let summary = if operation.policy.configs_gone {
             "not checked: a person confirmed that the control plane has no configurations of the plugin"
         } else {
             "these data planes take their configuration from another group, which no longer has the plugin"
         };
-        return Some(round.advance(summary.into(), None));
+        return Some(round.advance_command(summary.into(), None));
     }
 
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
     let applier = operation.applier.as_ref()?.node.clone();
-    let Some((task, scan)) = applier_report(round) else {
+    let Some((task, agent_report)) = applier_report(round) else {
         let message = format!("{applier} is scanning Kong's plugin configurations");
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
-    if let Some(w) = &task.waiting {
+    if let Some(obstacle) = &task.waiting {
         let in_files = round.state.configures_files(&operation.group);
         // kctl deletes its own entries from the file, but not while the node is held.
-        if w.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
+        if obstacle.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
             let message =
                 format!("node {applier} is held; to continue: kctl node unhold {applier}");
             return round.wait_for(&applier, Code::NODE_HELD, message);
         }
-        return round.wait_for(&applier, w.code.clone(), w.message.clone());
+        return round.wait_for(&applier, obstacle.code.clone(), obstacle.message.clone());
     }
 
     // The scan covers only the applier's Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
-    if let Some(late) = data_planes::behind(
+    if let Some(late) = data_planes::find_lagging(
         round.state,
         round.fleet,
         round.now,
@@ -113,77 +122,103 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     ) {
         return wait_for_plane(round, late);
     }
-    let in_file = |node: &NodeId| {
-        let kong = round.heard(node).map(|report| &report.status.kong);
-        kong.is_some_and(|kong| {
-            kong.home().is_declarative() && kong.in_use.contains(operation.plugin.as_str())
-        })
-    };
-    let others = round
-        .state
-        .staying_in(&operation.group)
-        .filter(|(node, record)| {
-            record.facts.datastore.is_empty() && **node != applier && in_file(node)
-        });
-    let others: Vec<_> = others.map(|(node, _)| node.clone()).collect();
-    if !others.is_empty() {
-        for node in &others {
-            let plugin = operation.plugin.as_str();
-            let posted = round
-                .heard(node)
-                .and_then(|report| report.status.kong.posted.as_ref());
-            let advice = posted.and_then(|posted| posted.advice.get(plugin));
-            let advice = advice.map_or("remove it there; kctl then continues", String::as_str);
-            let message =
-                format!("the declarative configuration of {node} still has {plugin}: {advice}");
+    let declaring_nodes = find_other_declaring_nodes(round, &applier);
+    if !declaring_nodes.is_empty() {
+        for node in declaring_nodes {
+            let message = describe_declaration(round, node);
             round.wait_for(node, Code::DECLARED_IN_FILE, message);
         }
         return None;
     }
 
-    // Save, then record, then delete: the applier deletes only recorded entities, and a rollback needs their copies.
-    let unknown: BTreeMap<_, _> = task
-        .entities
-        .iter()
-        .filter(|e| !operation.entities.contains_key(&e.id))
-        .map(|e| {
-            (
-                e.id.clone(),
-                format!("{} {}", e.scope, e.target).trim().to_owned(),
-            )
-        })
-        .collect();
-    if !unknown.is_empty() {
-        if operation.rerecorded >= MAX_RERECORDED * 3 {
-            return round.wait(recreated(round, unknown.len()));
-        }
-        let Some(saved) = task.saved else {
-            let found = plural::count(unknown.len(), "plugin configuration");
-            let message = format!("{applier} is saving {found} before it deletes any");
-            return round.wait_for(&applier, Code::IN_PROGRESS, message);
-        };
-        return Some(Command::RecordEntities {
-            operation: operation.id.clone(),
-            step: operation.cursor,
-            entities: unknown,
-            saved: Some(saved),
-        });
+    let unrecorded = find_unrecorded_entities(operation, task);
+    if !unrecorded.is_empty() {
+        return plan_recording(round, &applier, task, unrecorded);
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
-    let Some(empty_since) = scan
-        .empty_since
-        .filter(|_| task.empty_in_a_row >= EMPTY_SCANS)
-    else {
-        let message = format!(
-            "{applier} is deleting {}",
-            plural::count(task.entities.len(), "plugin configuration")
-        );
-        return round.wait_for(&applier, Code::IN_PROGRESS, message);
+    match agent_report.empty_since {
+        Some(empty_since) if task.empty_in_a_row >= EMPTY_SCANS => {
+            plan_detach_barrier(round, empty_since)
+        }
+        _ => {
+            let configurations = plural::count(task.entities.len(), "plugin configuration");
+            let message = format!("{applier} is deleting {configurations}");
+            round.wait_for(&applier, Code::IN_PROGRESS, message)
+        }
+    }
+}
+
+/// Finds the nodes besides the applier whose declarative configuration still has the plugin.
+fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -> Vec<&'a NodeId> {
+    let plugin = round.operation.plugin.as_str();
+    round
+        .state
+        .staying_in(&round.operation.group)
+        .filter(|(node, record)| record.facts.datastore.is_empty() && *node != applier)
+        .map(|(node, _)| node)
+        .filter(|node| {
+            let kong = round.current_report(node).map(|report| &report.status.kong);
+            kong.is_some_and(|kong| kong.home().is_declarative() && kong.in_use.contains(plugin))
+        })
+        .collect()
+}
+
+fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
+    let plugin = round.operation.plugin.as_str();
+    let advice = round
+        .current_report(node)
+        .and_then(|report| report.status.kong.posted.as_ref()?.advice.get(plugin))
+        .map_or("remove it there; kctl then continues", String::as_str);
+    format!("the declarative configuration of {node} still has {plugin}: {advice}")
+}
+
+/// Finds the scanned entities that the log lacks, as a map from id to "scope target".
+fn find_unrecorded_entities(
+    operation: &Operation,
+    task: &EntityReport,
+) -> BTreeMap<String, String> {
+    task.entities
+        .iter()
+        .filter(|entity| !operation.entities.contains_key(&entity.id))
+        .map(|entity| {
+            let place = format!("{} {}", entity.scope, entity.target);
+            (entity.id.clone(), place.trim().to_owned())
+        })
+        .collect()
+}
+
+/// Records entities once the applier has saved them. It deletes only recorded ones, so a rollback
+/// always has their copies.
+fn plan_recording(
+    round: &mut PlanningRound<'_>,
+    applier: &NodeId,
+    task: &EntityReport,
+    unrecorded: BTreeMap<String, String>,
+) -> Option<Command> {
+    let operation = round.operation;
+    if operation.rerecorded >= MAX_RERECORDED {
+        return round.wait(waiting_on_recreated_entities(round, unrecorded.len()));
+    }
+    let Some(saved) = task.saved else {
+        let found = plural::count(unrecorded.len(), "plugin configuration");
+        let message = format!("{applier} is saving {found} before it deletes any");
+        return round.wait_for(applier, Code::IN_PROGRESS, message);
     };
+    Some(Command::RecordEntities {
+        operation: operation.id.clone(),
+        step: operation.cursor,
+        entities: unrecorded,
+        saved: Some(saved),
+    })
+}
+
+/// Passes the detach barrier, or pauses before it. Scans have found no entity since `empty_since`.
+fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) -> Option<Command> {
+    let operation = round.operation;
 
     // Workers that poll the datastore may use a deleted entity for a while. If none was deleted, there is no wait.
-    let bound = if operation.entities.is_empty() {
+    let propagation_ms = if operation.entities.is_empty() {
         0
     } else {
         round
@@ -193,10 +228,10 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             .max()
             .unwrap_or(0)
     };
-    if round.now.since(empty_since) < bound {
+    if round.now.since(empty_since) < propagation_ms {
         let message = format!(
             "up to {} s until no worker uses the deleted configurations any more",
-            bound.div_ceil(1000)
+            propagation_ms.div_ceil(1000)
         );
         return round.wait(WaitingOn {
             node: None,
@@ -206,63 +241,61 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         });
     }
 
-    if let Some(waiting) = traffic::removal::after_detach(round, empty_since) {
+    if let Some(waiting) = traffic::removal::check_watch_after_detach(round, empty_since) {
         return round.wait(waiting);
     }
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
-    if let Some(cause) = operation.asks_after(operation.cursor) {
+    if let Some(cause) = operation.required_approval(operation.cursor) {
         // No reload follows that would take the configurations out of effect at once.
         if !operation.entities.is_empty()
-            && let Some(waiting) = super::served::after_writing(round, empty_since)
+            && let Some(waiting) = served::check_group_propagation(round, empty_since)
         {
             return round.wait(waiting);
         }
-        return Some(round.hold(cause));
+        return Some(round.pause_command(cause));
     }
     let summary = format!(
         "{} deleted, 0 references left (checked twice)",
         operation.entities.len()
     );
-    Some(round.advance(summary, None))
+    Some(round.advance_command(summary, None))
 }
 
-/// Waits for the fence: a scan that began after the last node dropped the plugin, and found no entity. It has to answer
-/// the grant that was given at that moment. `None`: there is such a scan.
-pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<WaitingOn> {
-    match applier_report(round) {
-        Some((task, _)) if task.entities.is_empty() && task.waiting.is_none() => None,
-        _ if copies(round) => None,
-        Some((
-            EntityReport {
-                waiting: Some(why), ..
-            },
-            _,
-        )) if why.code == Code::DATABASE_UNREACHABLE => {
-            let node = round.operation.applier.as_ref().map(|a| a.node.clone());
-            Some(WaitingOn {
-                node,
-                reason: why.code.clone(),
-                message: why.message.clone(),
-                since: after,
-            })
-        }
-        _ => {
-            let node = round.operation.applier.as_ref().map(|a| a.node.clone());
-            let message = "one more scan for plugin configurations is needed".to_owned();
-            Some(WaitingOn {
-                node,
-                reason: Code::SCANNING,
-                message,
-                since: after,
-            })
-        }
+/// Returns the wait for a scan that began after the last node dropped the plugin, and found no entity.
+/// The applier got a new grant at that moment, so any scan under its current grant is late enough.
+pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
+    let task = applier_report(round).map(|(task, _)| task);
+    let is_scan_clean = task.is_some_and(|task| task.entities.is_empty() && task.waiting.is_none());
+    if is_scan_clean || has_only_data_planes(round) {
+        return None;
     }
+
+    let (reason, message) = match task.and_then(|task| task.waiting.as_ref()) {
+        Some(outage) if outage.code == Code::DATABASE_UNREACHABLE => {
+            (outage.code.clone(), outage.message.clone())
+        }
+        _ => (
+            Code::SCANNING,
+            "one more scan for plugin configurations is needed".to_owned(),
+        ),
+    };
+    let node = round
+        .operation
+        .applier
+        .as_ref()
+        .map(|applier| applier.node.clone());
+    Some(WaitingOn {
+        node,
+        reason,
+        message,
+        since,
+    })
 }
 
 /// Whether the group has only data planes. They run the configuration of another group, which had lost the plugin
 /// before this removal could begin, or that of a control plane for which a person has confirmed this.
-fn copies(round: &PlanningRound<'_>) -> bool {
+fn has_only_data_planes(round: &PlanningRound<'_>) -> bool {
     let nodes = round.state.nodes_of(&round.operation.group);
     let mut nodes = nodes
         .filter(|(_, node)| node.silent_since().is_none())
@@ -283,109 +316,107 @@ pub(crate) fn applier_report<'a>(
     round: &PlanningRound<'a>,
 ) -> Option<(&'a EntityReport, &'a AgentReport)> {
     let applier = round.operation.applier.as_ref()?;
-    let report = round.heard(&applier.node)?;
+    let report = round.current_report(&applier.node)?;
     let task = report.status.task.as_ref()?;
-    let answers = task.grant == applier.grant && task.operation == round.operation.id;
-    (answers && (task.scans > 0 || task.waiting.is_some())).then_some((task, report))
+    let is_current = task.grant == applier.grant && task.operation == round.operation.id;
+    (is_current && (task.scans > 0 || task.waiting.is_some())).then_some((task, report))
 }
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
-fn is_at_hand(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+fn is_reachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     round.state.nodes.contains_key(node) && round.fleet.can_apply(node, round.now)
 }
 
 /// Whether the node can do the operation's entity work. Entities can be re-created only on a node that has the plugin
 /// enabled.
 fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
-    let attaches = round.operation.entity_work() == Some(EntityWork::Attach);
-    let stage = || {
-        Some(
-            round
-                .heard(node)?
-                .status
-                .plugins
-                .get(&round.operation.plugin)?
-                .stage,
-        )
-    };
-    is_at_hand(round, node) && (!attaches || stage() == Some(Stage::Enabled))
+    if !is_reachable(round, node) {
+        return false;
+    }
+    if round.operation.entity_work() != Some(EntityWork::Attach) {
+        return true;
+    }
+    round
+        .current_report(node)
+        .and_then(|report| report.status.plugins.get(&round.operation.plugin))
+        .is_some_and(|plugin| plugin.stage == Stage::Enabled)
 }
 
-fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
+/// Assigns an applier if the operation has none that can work.
+fn plan_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
     // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
     // step ends, `attach` waits until it knows that it was replaced.
-    let current = operation
-        .applier
-        .as_ref()
-        .map(|applier| (&applier.node, is_at_hand(round, &applier.node)));
+    let current = operation.applier.as_ref().map(|applier| CurrentApplier {
+        node: &applier.node,
+        may_be_writing: !is_reachable(round, &applier.node),
+    });
     let candidates = round.state.nodes_of(&operation.group);
-    let able = match applier::choose(round.fleet, round.now, current, candidates, |node| {
+    let successors = match applier::choose(round.fleet, round.now, current, candidates, |node| {
         is_able(round, node)
     }) {
         Choice::Keep => return None,
         Choice::AwaitLease(node) => {
             let message =
                 format!("{node} may still work on plugin configurations until its lease expires");
-            return round.wait_for(node, lost_because(round, node), message);
+            return round.wait_for(node, unreachable_code(round, node), message);
         }
-        Choice::Among(able) if able.is_empty() && matches!(current, Some((_, true))) => {
-            return None;
-        }
-        Choice::Among(able) => able,
+        Choice::Among(successors) => successors,
     };
-    if let Some(closed) =
-        limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched())
+    // Without a successor, an applier that only lacks the plugin keeps the task.
+    if successors.is_empty() && current.is_some_and(|applier| !applier.may_be_writing) {
+        return None;
+    }
+    // A hold or a closed window keeps a removal from beginning, but not from changing its applier.
+    if operation.is_untouched()
+        && let Some(waiting) = limits::check_group_open(round, StepKind::Detach)
     {
-        return round.wait(closed);
+        return round.wait(waiting);
     }
 
     // A node works on one task at a time, so a node without a task is preferred.
-    match able
-        .iter()
-        .find(|node| !appliers.contains(**node))
-        .or(able.first())
-        .copied()
-    {
-        Some(node) => {
-            appliers.insert(node.clone());
-            let replaces = operation.applier.as_ref().map(|a| a.grant);
-            Some(Command::AssignApplier {
-                operation: operation.id.clone(),
-                node: node.clone(),
-                replaces,
-            })
-        }
-        None => {
-            let nodes: Vec<_> = round
-                .state
-                .nodes_of(&operation.group)
-                .filter(|(_, n)| n.facts.has_admin_api)
-                .collect();
-            if nodes.is_empty() {
-                let message = format!("no node of group {} has an Admin API", operation.group);
-                let since = operation.progressed_at();
-                round.waiting.push(WaitingOn {
-                    node: None,
-                    reason: Code::NO_ADMIN_API,
-                    message,
-                    since,
-                });
-            }
-            for (node, _) in nodes {
-                let message = format!(
-                    "no node of group {} with a running Admin API can be reached",
-                    operation.group
-                );
-                round.wait_for(node, lost_because(round, node), message);
-            }
-            None
-        }
-    }
+    let idle_node = successors.iter().find(|node| !appliers.contains(**node));
+    let Some(&node) = idle_node.or(successors.first()) else {
+        return wait_for_admin_api(round);
+    };
+    appliers.insert(node.clone());
+    Some(Command::AssignApplier {
+        operation: operation.id.clone(),
+        node: node.clone(),
+        replaces: operation.applier.as_ref().map(|applier| applier.grant),
+    })
 }
 
-fn lost_because(round: &PlanningRound<'_>, node: &NodeId) -> Code {
+/// Reports why no node can be the applier.
+fn wait_for_admin_api(round: &mut PlanningRound<'_>) -> Option<Command> {
+    let operation = round.operation;
+    let nodes: Vec<_> = round
+        .state
+        .nodes_of(&operation.group)
+        .filter(|(_, n)| n.facts.has_admin_api)
+        .collect();
+    if nodes.is_empty() {
+        let message = format!("no node of group {} has an Admin API", operation.group);
+        let since = operation.last_progress_at();
+        round.waiting.push(WaitingOn {
+            node: None,
+            reason: Code::NO_ADMIN_API,
+            message,
+            since,
+        });
+    }
+    for (node, _) in nodes {
+        let message = format!(
+            "no node of group {} with a running Admin API can be reached",
+            operation.group
+        );
+        round.wait_for(node, unreachable_code(round, node), message);
+    }
+    None
+}
+
+fn unreachable_code(round: &PlanningRound<'_>, node: &NodeId) -> Code {
     if round.fleet.liveness(node, round.now) == Liveness::Live {
         Code::KONG_DOWN
     } else {
@@ -393,7 +424,7 @@ fn lost_because(round: &PlanningRound<'_>, node: &NodeId) -> Code {
     }
 }
 
-fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
+fn waiting_on_recreated_entities(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
     let message = format!(
         "{} of {} {} created again and again; stop the tool or person that creates them, then delete them",
         plural::count(count, "configuration"),
@@ -404,7 +435,7 @@ fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
         node: None,
         reason: Code::ENTITY_RECREATED,
         message,
-        since: round.step_began(),
+        since: round.step_started_at(),
     }
 }
 
@@ -413,7 +444,7 @@ pub(super) fn wait_for_plane(
     late: LaggingPlane<'_>,
 ) -> Option<Command> {
     let node = late.node.cloned();
-    let since = round.step_began();
+    let since = round.step_started_at();
     round.wait(WaitingOn {
         node,
         reason: data_planes::BEHIND,

@@ -1,5 +1,9 @@
-//! The leader's decisions about ephemeral nodes: when one may take a name, when a silent one is excused and forgotten, and what
-//! an operation does when its nodes have gone. [`crate::state::ephemeral`] applies them.
+//! Makes the leader's decisions about *ephemeral* nodes, such as pods, which come and go without a
+//! person's approval. [`crate::state::ephemeral`] applies the decisions.
+//!
+//! - [`arrival`] decides whether a connecting agent may take its node's name.
+//! - `plan_expiry` excuses a silent node from operations, and later forgets it.
+//! - `find_failure` and `check_nodes_remain` stop or delay an operation whose nodes have gone.
 
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
@@ -14,7 +18,7 @@ use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
 use super::{PlanningRound, WaitingOn, clones};
 use crate::state::churn::{self, Departure};
 use crate::state::command::Command;
-use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, strays};
+use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, find_unwanted_plugins};
 use crate::state::maintenance::known_since;
 use crate::state::model::{ClusterState, Node, NodeFacts, Target};
 
@@ -42,12 +46,15 @@ pub struct Newcomer<'a> {
     pub node: &'a NodeId,
     pub agent: EphemeralAgent,
     pub kong: &'a KongFacts,
-    /// The result of [`super::fleet::stranger`].
+    /// Why the agent is not the registered one, if so; see [`super::fleet::stranger`].
+    // RENAME: mismatch
     pub stranger: Option<RejectReason>,
     /// The node has a stream.
     pub connected: bool,
 }
 
+/// Decides what happens to the agent of an ephemeral node that connects.
+// RENAME: decide_arrival
 pub fn arrival(
     state: &ClusterState,
     fleet: &Fleet,
@@ -77,9 +84,9 @@ pub fn arrival(
             return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
         }
         // A node whose Kong started with the spec of a lagging member may have plugins that it did not arrive with.
-        (None, Some(same))
-            if same.silent_since.is_none()
-                && strays(state, node, &agent.group, &agent.plugins).is_empty() =>
+        (None, Some(record))
+            if record.silent_since.is_none()
+                && find_unwanted_plugins(state, node, &agent.group, &agent.plugins).is_empty() =>
         {
             return Arrival::Known;
         }
@@ -100,61 +107,70 @@ pub fn arrival(
 
 /// Whether the node has a task that only one agent may work on.
 fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
-    let of_entities = state
+    let entity_appliers = state
         .live_operations()
         .filter_map(|o| Some(&o.applier.as_ref()?.node));
-    let of_configs = state
+    let config_appliers = state
         .groups
         .values()
         .filter_map(|group| Some(&group.configs.applier.as_ref()?.0));
-    of_entities.chain(of_configs).any(|applier| applier == node)
+    entity_appliers
+        .chain(config_appliers)
+        .any(|applier| applier == node)
 }
 
 /// Excuses the nodes that are lost, and later forgets them. A node is lost only after its lease has expired, and a new leader
 /// starts both times again.
-pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
-    let expire = |(node, record): (&NodeId, &Node)| {
-        let ephemeral = record.ephemeral.as_ref()?;
-        // The report may be that of a former node of this name.
-        let silence = now.since(fleet.seen(node).max(record.joined_at));
-        if fleet.liveness(node, now) != Liveness::Lost || silence < super::fleet::LOST_MS {
-            return None;
-        }
+pub(super) fn plan_expiry(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
+    state
+        .nodes
+        .iter()
+        .filter_map(|(node, record)| plan_node_expiry(state, fleet, now, node, record))
+        .collect()
+}
 
-        let start = || AgentStart {
-            nonce: record.nonce.clone(),
-            boot: record.boot,
-        };
-        let change = match ephemeral.silent_since {
-            _ if silence >= ephemeral.forget_after_ms => EphemeralChange::Forget {
-                start: start(),
-                cause: Departure::Silent,
-            },
-            None => EphemeralChange::Excuse {
-                start: start(),
-                is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
-            },
-            Some(_) => return None,
-        };
-        Some(Command::ChangeEphemeral {
-            node: node.clone(),
-            change,
-        })
+fn plan_node_expiry(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    node: &NodeId,
+    record: &Node,
+) -> Option<Command> {
+    let ephemeral = record.ephemeral.as_ref()?;
+    // The report may be that of a former node of this name.
+    let silent_ms = now.since(fleet.seen(node).max(record.joined_at));
+    if fleet.liveness(node, now) != Liveness::Lost || silent_ms < super::fleet::LOST_MS {
+        return None;
+    }
+
+    let start = || AgentStart {
+        nonce: record.nonce.clone(),
+        boot: record.boot,
     };
-    state.nodes.iter().filter_map(expire).collect()
+    let change = match ephemeral.silent_since {
+        _ if silent_ms >= ephemeral.forget_after_ms => EphemeralChange::Forget {
+            start: start(),
+            cause: Departure::Silent,
+        },
+        None => EphemeralChange::Excuse {
+            start: start(),
+            is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
+        },
+        Some(_) => return None,
+    };
+    Some(Command::ChangeEphemeral {
+        node: node.clone(),
+        change,
+    })
 }
 
 /// Why the nodes that have gone stop the operation, if they do.
-pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
+pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     let state = round.state;
     let operation = round.operation;
     let vanished = operation.vanished();
-    if vanished.len()
-        > operation
-            .policy
-            .max_failures
-            .saturating_add(VANISHED_BY_CHANCE)
-    {
+    let max_failures = operation.policy.max_failures;
+    if vanished.len() > max_failures.saturating_add(VANISHED_BY_CHANCE) {
         let plugin = &operation.plugin;
         let version = &operation.version;
         let message = format!(
@@ -164,10 +180,11 @@ pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
         return Some(Failure::new(Code::KONG_DOWN, message));
     }
 
-    if !churn::lacks_nodes(state, operation) {
+    if !churn::has_run_out_of_nodes(state, operation) {
         return None;
     }
-    // The waves have no place for these nodes, and no new one need ever start beside them.
+    // The remaining nodes are in no wave any more. Waiting could last for ever, because no new node has
+    // to start while they run.
     if state
         .staying_in(&operation.group)
         .any(|(node, _)| operation.target.includes(node))
@@ -177,23 +194,23 @@ pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
             "the nodes that have not gone have failed or were excused",
         ));
     }
-    let Target::Nodes(named) = &operation.target else {
+    let Target::Nodes(targets) = &operation.target else {
         return None;
     };
-    let have_gone = !named.iter().any(|node| state.nodes.contains_key(node));
+    let have_gone = !targets.iter().any(|node| state.nodes.contains_key(node));
     have_gone.then(|| Failure::new(Code::NO_NODES, "all nodes of the operation have gone"))
 }
 
-/// Why the barrier waits although no node is open.
-pub(super) fn before_passing(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+/// Returns the wait for a new node, if no node is left that could prove the release.
+pub(super) fn check_nodes_remain(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
-    churn::lacks_nodes(round.state, operation).then(|| WaitingOn {
+    churn::has_run_out_of_nodes(round.state, operation).then(|| WaitingOn {
         node: None,
         reason: Code::NO_NODES,
         message: format!(
             "the operation has no nodes left and waits for a new node to start; to give up: kctl operation abort {}",
             operation.id
         ),
-        since: operation.progressed_at(),
+        since: operation.last_progress_at(),
     })
 }

@@ -1,4 +1,4 @@
-//! Containers whose Kong did not start because of a plugin.
+//! Remembers, in the leader's memory, the containers whose Kong did not start because of a plugin.
 //!
 //! Such a container is no node, so the leader never learns of its deletion. But its supervisor starts it again, and each start reports.
 //! So a report counts until the next one is overdue, and a new leader needs no copy.
@@ -11,11 +11,11 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 
 /// How long the first report counts.
-const SHORTEST_MS: u64 = 120_000;
-/// Kubernetes pauses for at most five minutes between two starts.
-const LONGEST_MS: u64 = 360_000;
-/// The oldest reports make room for new ones.
-const MOST: usize = 256;
+const MIN_VALIDITY_MS: u64 = 120_000;
+/// How long a report counts at most. Kubernetes pauses for at most five minutes between two starts.
+const MAX_VALIDITY_MS: u64 = 360_000;
+/// Beyond this many containers, the oldest report makes room for a new one.
+const MAX_CONTAINERS: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedStart {
@@ -39,10 +39,19 @@ struct Series {
     latest_at: Timestamp,
 }
 
+impl Series {
+    /// Whether the container should have started again by now. Supervisors double their pause, so the
+    /// next one is about as long as all earlier ones together.
+    fn is_next_start_overdue(&self, now: Timestamp) -> bool {
+        let pause_ms = MIN_VALIDITY_MS + self.latest_at.since(self.first_at);
+        now.since(self.latest_at) >= pause_ms.min(MAX_VALIDITY_MS)
+    }
+}
+
 impl FailedStarts {
     pub fn record(&mut self, node: NodeId, latest: FailedStart, now: Timestamp) {
         self.0
-            .retain(|_, series| now.since(series.latest_at) < LONGEST_MS);
+            .retain(|_, series| now.since(series.latest_at) < MAX_VALIDITY_MS);
         let first_at = self.0.get(&node).map_or(now, |series| series.first_at);
         self.0.insert(
             node,
@@ -53,11 +62,10 @@ impl FailedStarts {
             },
         );
 
-        let oldest = self
-            .0
-            .iter()
-            .min_by_key(|(_, series)| series.latest_at)
-            .filter(|_| self.0.len() > MOST);
+        if self.0.len() <= MAX_CONTAINERS {
+            return;
+        }
+        let oldest = self.0.iter().min_by_key(|(_, series)| series.latest_at);
         if let Some(node) = oldest.map(|(node, _)| node.clone()) {
             self.clear(&node);
         }
@@ -67,15 +75,11 @@ impl FailedStarts {
         self.0.remove(node);
     }
 
-    /// Those of containers that probably still try. Supervisors double their pause, so it is about as long as all earlier ones.
+    /// The latest failed start of each container that probably still tries to start.
     pub fn current(&self, now: Timestamp) -> impl Iterator<Item = (&NodeId, &FailedStart)> {
-        let counts = move |series: &Series| {
-            let pause = SHORTEST_MS + series.latest_at.since(series.first_at);
-            now.since(series.latest_at) < pause.min(LONGEST_MS)
-        };
         self.0
             .iter()
-            .filter(move |(_, series)| counts(series))
+            .filter(move |(_, series)| !series.is_next_start_overdue(now))
             .map(|(node, series)| (node, &series.latest))
     }
 }
@@ -120,13 +124,14 @@ mod tests {
     #[test]
     fn the_newest_reports_displace_the_oldest() {
         let mut starts = FailedStarts::default();
-        (0..=MOST).for_each(|n| record(&mut starts, &format!("pod-{n}"), u64::from(n > 0)));
+        (0..=MAX_CONTAINERS)
+            .for_each(|n| record(&mut starts, &format!("pod-{n}"), u64::from(n > 0)));
 
         let nodes: Vec<_> = starts
             .current(Timestamp(1000))
             .map(|(node, _)| node.as_str())
             .collect();
-        assert!(nodes.len() == MOST);
+        assert_eq!(nodes.len(), MAX_CONTAINERS);
         assert!(!nodes.contains(&"pod-0"));
     }
 }

@@ -1,4 +1,10 @@
-//! The agents' reports, as far as decisions need them: a pure view of the leader's inventory.
+//! What the leader knows about the agents: their latest reports, whether they are alive, and which of
+//! them it rejects.
+//!
+//! The [`Fleet`] is a pure view of the leader's inventory. It is not replicated, so a new leader starts
+//! with an empty one, and gives the agents a grace period to report.
+//!
+//! An agent identifies its *installation* by a random `nonce`, and counts its *starts* in `boot`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -17,7 +23,7 @@ use super::failed_starts::FailedStarts;
 use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
 use crate::state::ClusterState;
 use crate::state::command::Command;
-use crate::state::maintenance::{NodeChange, is_behind, known_since};
+use crate::state::maintenance::{NodeChange, has_outdated_state, known_since};
 
 /// After this long without a sign of life, a node is named as a reason to wait.
 pub const SUSPECT_MS: u64 = 10_000;
@@ -84,22 +90,23 @@ impl RejectReason {
 ///
 /// - `nonce`, `boot`: the agent's installation and the number of its start
 /// - `generation`: the generation that the agent follows
-/// - `heard`: the newest generation that this leader knows the node followed
+/// - `known_generation`: the newest generation that this leader knows the node followed
 /// - `connected`: the node already has a stream
+// RENAME: find_reject_reason
 pub fn stranger(
     state: &ClusterState,
     node: &NodeId,
     nonce: &str,
     boot: u64,
     generation: u64,
-    heard: u64,
+    known_generation: u64,
     connected: bool,
 ) -> Option<RejectReason> {
     if let Some(gone) = state.gone.get(node).filter(|g| g.nonce == nonce) {
-        let Some(since) = gone.let_in else {
+        let Some(approved_boot) = gone.let_in else {
             return Some(RejectReason::Decommissioned);
         };
-        return (since > boot).then_some(RejectReason::RolledBack);
+        return (approved_boot > boot).then_some(RejectReason::RolledBack);
     }
     let known = state.nodes.get(node)?;
     if known.nonce != nonce {
@@ -109,10 +116,12 @@ pub fn stranger(
         // The inventory makes the later start win.
         return None;
     }
-    let forgot = heard > generation && heard > known.since.index;
-    let behind =
-        (forgot || is_behind(state, node, generation)) && !Mutant::OldStateAccepted.is_planted();
-    (known.boot > boot || behind).then_some(RejectReason::RolledBack)
+    // Generations only grow, so an agent that went back has lost state. What an earlier installation
+    // followed does not count.
+    let has_gone_back = known_generation > generation && known_generation > known.since.index;
+    let has_old_state = (has_gone_back || has_outdated_state(state, node, generation))
+        && !Mutant::OldStateAccepted.is_planted();
+    (known.boot > boot || has_old_state).then_some(RejectReason::RolledBack)
 }
 
 impl RejectedAgent {
@@ -120,6 +129,7 @@ impl RejectedAgent {
     ///
     /// # Errors
     /// `NODE_ID_IN_USE` while the installation that the node is registered with is connected.
+    // RENAME: into_approval
     pub fn admission(
         self,
         state: &ClusterState,
@@ -153,6 +163,7 @@ impl RejectedAgent {
     }
 }
 
+/// An agent's latest status, and what the leader has noted about the agent over time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AgentReport {
     pub status: NodeStatus,
@@ -167,6 +178,7 @@ pub struct AgentReport {
     /// Since when the entity task's scans have been empty.
     pub empty_since: Option<Timestamp>,
     /// Since when its Kong has not been running, or not been ready although it had its database.
+    // RENAME: unhealthy_since
     pub troubled_since: Option<Timestamp>,
     /// When its Kong last lost its database, or got it back.
     pub database_changed_at: Timestamp,
@@ -194,11 +206,15 @@ pub struct AgentBuild {
 impl AgentReport {
     /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is unknown until their loop has sent one.
     pub fn level(&self) -> Option<Level> {
-        let has_followed = !self.status.spec_hash.is_empty();
-        self.build
-            .level
-            .or(self.status.configures.then_some(Level::TWO))
-            .or(has_followed.then_some(Level::ONE))
+        if self.build.level.is_some() {
+            self.build.level
+        } else if self.status.configures {
+            Some(Level::TWO)
+        } else if !self.status.spec_hash.is_empty() {
+            Some(Level::ONE)
+        } else {
+            None
+        }
     }
 
     /// The last known version of the node's Kong. A status has none while the Admin API does not answer, as during a restart.
@@ -214,24 +230,25 @@ impl AgentReport {
         if has_database != self.status.database_outage().is_none() {
             self.database_changed_at = now;
         }
-        self.troubled_since =
-            (has_database && !status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
-        self.former_kong_version = status
-            .kong
-            .version
-            .is_empty()
-            .then(|| self.kong_version().into());
-        let end = |status: &NodeStatus| {
-            status
-                .traffic
-                .as_ref()
-                .map(|traffic| traffic.timeline.until)
+        if has_database && !status.kong.is_healthy() {
+            self.troubled_since.get_or_insert(now);
+        } else {
+            self.troubled_since = None;
+        }
+        self.former_kong_version = if status.kong.version.is_empty() {
+            Some(self.kong_version().into())
+        } else {
+            None
         };
-        if end(&status) != end(&self.status) {
+        if timeline_end(&status) != timeline_end(&self.status) {
             self.measured_at = now;
         }
         self.status = status;
     }
+}
+
+fn timeline_end(status: &NodeStatus) -> Option<Timestamp> {
+    Some(status.traffic.as_ref()?.timeline.until)
 }
 
 /// Keeps one copy of equal reports: in a large fleet, most nodes report the same at any time.
@@ -241,32 +258,32 @@ pub struct ReportInterner<T = PluginStatuses>(VecDeque<Weak<T>>);
 type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
 
 /// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways at once.
-const DIFFERENT: usize = 16;
+const MAX_INTERNED_REPORTS: usize = 16;
 
 impl<T: PartialEq> ReportInterner<T> {
     /// The shared copy of an equal recent report if there is one, else the given report.
-    pub fn share(&mut self, said: Arc<T>) -> Arc<T> {
-        let known = |one: &Weak<T>| one.upgrade().filter(|one| *one == said);
-        if let Some((at, one)) = self
-            .0
-            .iter()
-            .enumerate()
-            .find_map(|(at, one)| Some((at, known(one)?)))
-        {
-            // The latest report is the most likely one to come again.
-            self.0.swap(0, at);
-            return one;
+    pub fn share(&mut self, report: Arc<T>) -> Arc<T> {
+        for index in 0..self.0.len() {
+            if let Some(known) = self.0[index].upgrade()
+                && known == report
+            {
+                // The latest report is the most likely one to come again.
+                self.0.swap(0, index);
+                return known;
+            }
         }
-        self.0.push_front(Arc::downgrade(&said));
-        self.0.truncate(DIFFERENT);
-        said
+        self.0.push_front(Arc::downgrade(&report));
+        self.0.truncate(MAX_INTERNED_REPORTS);
+        report
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
     Live,
+    /// Silent for [`SUSPECT_MS`].
     Suspect,
+    /// Silent for [`LOST_MS`], or without a report after the grace period.
     Lost,
     /// No report since this leader took over, and the grace period is not over.
     Unknown,
@@ -301,6 +318,19 @@ impl Fleet {
         }
     }
 
+    /// Whether the agents have had time to report to this leader, so that silence may fail a node.
+    pub(crate) fn is_grace_over(&self, now: Timestamp) -> bool {
+        now.since(self.leader_since) > GRACE_MS
+    }
+
+    /// Whether the node's agent is live and reports a running Kong.
+    pub(crate) fn is_kong_running(&self, node: &NodeId, now: Timestamp) -> bool {
+        self.liveness(node, now) == Liveness::Live
+            && self
+                .status(node)
+                .is_some_and(|status| status.kong.state == KongState::Running)
+    }
+
     /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A node that has never reported
     /// to this leader may have stopped while no member answered.
     pub fn is_absent(&self, node: &NodeId) -> bool {
@@ -321,7 +351,7 @@ impl Fleet {
     pub fn is_cloned(&self, node: &NodeId, now: Timestamp) -> bool {
         self.clones
             .get(node)
-            .is_some_and(|tried| now.since(*tried) < LOST_MS)
+            .is_some_and(|last_attempt| now.since(*last_attempt) < LOST_MS)
     }
 
     pub fn status(&self, node: &NodeId) -> Option<&NodeStatus> {
@@ -342,12 +372,13 @@ impl Fleet {
     }
 
     /// Last sign of life, or the leader's start when there was none.
+    // RENAME: last_seen
     pub fn seen(&self, node: &NodeId) -> Timestamp {
-        self.seen_of(self.reports.get(node))
+        self.last_seen_of(self.reports.get(node))
     }
 
     /// Like [`Fleet::seen`], for the node that sent this report.
-    pub fn seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
+    pub fn last_seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
         report.map_or(self.leader_since, |r| r.last_seen)
     }
 
@@ -368,15 +399,18 @@ impl Fleet {
         self.refused.retain(|node, agent| {
             state.nodes.contains_key(node) || now.since(agent.since) < REFUSED_MS
         });
-        self.clones.retain(|_, tried| now.since(*tried) < LOST_MS);
+        self.clones
+            .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);
     }
 
     /// Whether the node can compare and write plugin configurations now. Agents of older versions cannot.
+    // RENAME: can_write_configs
     pub fn configures(&self, node: &NodeId, now: Timestamp) -> bool {
         self.can_apply(node, now) && self.status(node).is_some_and(|s| s.configures)
     }
 
     /// Whether the node can work on Kong's Admin API now.
+    // RENAME: can_use_admin_api
     pub fn can_apply(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
             && !self.is_cloned(node, now)

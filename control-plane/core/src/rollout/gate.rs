@@ -8,7 +8,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
 
-use super::fleet::{GRACE_MS, Liveness};
+use super::fleet::Liveness;
 use super::{PlanningRound, WaitingOn, barrier, limits};
 use crate::state::command::Command;
 use crate::state::operation::{NodeStep, Operation, OperationPause, PauseCause, Step, StepKind};
@@ -24,160 +24,199 @@ pub(crate) enum WaveGate {
     Closed(Option<Command>),
 }
 
-pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
+/// Decides whether a wave whose nodes all have a verdict may pass. A promoted wave always may.
+pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
-    let follows = cursor + 1 < operation.steps.len();
     if !step.kind.in_waves() || operation.interventions.promoted == Some(cursor) {
         return WaveGate::Open;
     }
 
     // A removal checks the health between its waves only if the policy asks for a bake.
-    if follows && (step.kind == StepKind::Enable || operation.policy.bake_ms > 0) {
-        let (failures, troubles) = health(round, step);
+    let has_next_step = cursor + 1 < operation.steps.len();
+    if has_next_step && (step.kind == StepKind::Enable || operation.policy.bake_ms > 0) {
+        let WaveHealth {
+            failures,
+            mut waits,
+        } = assess_wave(round, step);
         if !failures.is_empty() && step.kind == StepKind::Enable {
-            let operation = operation.id.clone();
-            return WaveGate::Closed(Some(Command::Relapse {
-                operation,
-                step: cursor,
-                failures,
-            }));
+            return WaveGate::Closed(Some(round.relapse_command(failures)));
         }
-
-        let sick = !troubles.is_empty();
-        round.waiting.extend(troubles);
-        let baking = operation
-            .baking_until(cursor)
-            .filter(|until| round.now < *until);
-        if let Some(until) = baking {
-            round.waiting.push(WaitingOn {
-                node: None,
-                reason: Code::BAKING,
-                message: format!(
-                    "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
-                    step.wave, operation.id
-                ),
-                since: step.nodes.values().filter_map(|n| n.finished_at).max().unwrap_or(round.now),
-            });
-        }
-        if sick || baking.is_some() {
+        waits.extend(check_bake(round, step));
+        if !waits.is_empty() {
+            round.waiting.extend(waits);
             return WaveGate::Closed(None);
         }
     }
 
     // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
-    if let Some(cause) = operation.asks_after(cursor) {
-        return WaveGate::Closed(Some(round.hold(cause)));
+    if let Some(cause) = operation.required_approval(cursor) {
+        return WaveGate::Closed(Some(round.pause_command(cause)));
     }
     WaveGate::Open
 }
 
-/// Checks that the verified nodes of the wave are still in the proven state. Returns the failures and the reasons to wait.
-fn health(round: &PlanningRound<'_>, step: &Step) -> (BTreeMap<NodeId, Failure>, Vec<WaitingOn>) {
-    let mut failed = BTreeMap::new();
-    let mut waiting = Vec::new();
-    let proof = barrier::RequiredProof::of(round, step);
-    for (node, entry) in step
+/// Returns the wait for the end of the *bake*, the time for which a wave has to stay healthy.
+fn check_bake(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let until = operation.baking_until(operation.cursor)?;
+    if round.now >= until {
+        return None;
+    }
+    let message = format!(
+        "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
+        wave.wave, operation.id
+    );
+    Some(WaitingOn {
+        node: None,
+        reason: Code::BAKING,
+        message,
+        since: wave.last_verdict_at().unwrap_or(round.now),
+    })
+}
+
+#[derive(Default)]
+struct WaveHealth {
+    /// One for each node with a problem.
+    waits: Vec<WaitingOn>,
+    /// The nodes whose problem has lasted too long.
+    failures: BTreeMap<NodeId, Failure>,
+}
+
+/// What is wrong with a node that was verified.
+struct Problem {
+    code: Code,
+    message: String,
+    since: Timestamp,
+    /// It has lasted long enough to fail the node.
+    is_fatal: bool,
+}
+
+/// Checks that the verified nodes of the wave are still in the proven state.
+fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
+    let mut health = WaveHealth::default();
+    let proof = barrier::RequiredProof::of(round, wave);
+    for (node, entry) in wave
         .verified_nodes()
         .filter(|(node, _)| round.state.stays(node))
     {
-        if let Some((over, code, message, since)) = trouble(round, &proof, node, entry) {
-            if over {
-                failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
-            }
-            waiting.push(WaitingOn {
-                node: Some(node.clone()),
-                reason: code,
-                message,
-                since,
-            });
+        // Each check relies on the one before it.
+        let problem = find_agent_problem(round, node)
+            .or_else(|| find_kong_problem(round, node))
+            .or_else(|| find_plugin_problem(round, &proof, node, entry));
+        let Some(problem) = problem else {
+            continue;
+        };
+        if problem.is_fatal {
+            let failure = Failure::new(problem.code.clone(), problem.message.clone());
+            health.failures.insert(node.clone(), failure);
         }
+        health.waits.push(WaitingOn {
+            node: Some(node.clone()),
+            reason: problem.code,
+            message: problem.message,
+            since: problem.since,
+        });
     }
-    (failed, waiting)
+    health
 }
 
-/// What is wrong with a node, if anything: whether it has lasted too long, the code, the message, and since when.
-fn trouble(
+fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
+    let PlanningRound { fleet, now, .. } = *round;
+    if fleet.liveness(node, now) == Liveness::Live {
+        return None;
+    }
+    let last_seen = fleet.seen(node);
+    let silent_ms = now.since(last_seen);
+    Some(Problem {
+        code: Code::AGENT_UNREACHABLE,
+        message: format!(
+            "the agent of {node} has not reported for {} s",
+            silent_ms / 1000
+        ),
+        since: last_seen,
+        is_fatal: fleet.is_grace_over(now) && silent_ms > round.operation.policy.node_deadline_ms,
+    })
+}
+
+fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
+    let report = round.fleet.reports.get(node)?;
+    let since = report.troubled_since?;
+    let (code, message) = if report.status.kong.state == KongState::Running {
+        (
+            Code::NOT_READY,
+            format!("Kong on {node} was verified, but now reports that it is not ready"),
+        )
+    } else {
+        (
+            Code::KONG_DOWN,
+            format!("Kong on {node} was verified, but no longer runs"),
+        )
+    };
+    let policy = &round.operation.policy;
+    let limit_ms = if policy.bake_ms > 0 {
+        UNREADY_MS
+    } else {
+        policy.node_deadline_ms
+    };
+    Some(Problem {
+        code,
+        message,
+        since,
+        is_fatal: round.now.since(since) > limit_ms,
+    })
+}
+
+fn find_plugin_problem(
     round: &PlanningRound<'_>,
     proof: &barrier::RequiredProof<'_>,
     node: &NodeId,
     entry: &NodeStep,
-) -> Option<(bool, Code, String, Timestamp)> {
-    let now = round.now;
-    let fleet = round.fleet;
-    let deadline = round.operation.policy.node_deadline_ms;
-    let bakes = round.operation.policy.bake_ms > 0;
-    let informed = now.since(fleet.leader_since) > GRACE_MS;
+) -> Option<Problem> {
+    let PlanningRound { fleet, now, .. } = *round;
+    let policy = &round.operation.policy;
+    let verified_at = entry.finished_at.unwrap_or(now);
 
-    // Check the agent, then Kong, then the plugin: each check relies on the one before.
-    if fleet.liveness(node, now) != Liveness::Live {
-        let seen = fleet.seen(node);
-        let message = format!(
-            "the agent of {node} has not reported for {} s",
-            now.since(seen) / 1000
-        );
-        return Some((
-            informed && now.since(seen) > deadline,
-            Code::AGENT_UNREACHABLE,
-            message,
-            seen,
-        ));
-    }
-
-    let report = fleet.reports.get(node)?;
-    if let Some(since) = report.troubled_since {
-        let over = now.since(since) > if bakes { UNREADY_MS } else { deadline };
-        let (code, message) = if report.status.kong.state == KongState::Running {
-            (
-                Code::NOT_READY,
-                format!("Kong on {node} was verified, but now reports that it is not ready"),
-            )
-        } else {
-            (
-                Code::KONG_DOWN,
-                format!("Kong on {node} was verified, but no longer runs"),
-            )
-        };
-        return Some((over, code, message, since));
-    }
-
-    let settled = entry.finished_at.unwrap_or(now);
     let answer = entry
         .grant
-        .and_then(|g| fleet.answer(node, &round.operation.plugin, g));
+        .and_then(|grant| fleet.answer(node, &round.operation.plugin, grant));
     let Some(answer) = answer else {
-        let message = format!("{node} was verified, but has not reported its plugins since");
-        let over = informed && now.since(settled.max(fleet.leader_since)) > deadline;
-        return Some((over, Code::NODE_NOT_REPORTED, message, settled));
+        let waited_ms = now.since(verified_at.max(fleet.leader_since));
+        return Some(Problem {
+            code: Code::NODE_NOT_REPORTED,
+            message: format!("{node} was verified, but has not reported its plugins since"),
+            since: verified_at,
+            is_fatal: fleet.is_grace_over(now) && waited_ms > policy.node_deadline_ms,
+        });
     };
     if proof.is_given(node, answer) {
         return None;
     }
-    let why = answer
+
+    let cause = answer
         .failure
         .as_ref()
-        .map(|f| format!(": {}", f.message))
+        .map(|failure| format!(": {}", failure.message))
         .unwrap_or_default();
-    let over = bakes || now.since(settled) > deadline;
-    Some((
-        over,
-        Code::PROOF_LOST,
-        format!("{node} is no longer in the state that was verified{why}"),
-        settled,
-    ))
+    Some(Problem {
+        code: Code::PROOF_LOST,
+        message: format!("{node} is no longer in the state that was verified{cause}"),
+        since: verified_at,
+        is_fatal: policy.bake_ms > 0 || now.since(verified_at) > policy.node_deadline_ms,
+    })
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
+pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> WaitingOn {
     let id = &operation.id;
-    let has_gone = operation.churn.is_some()
+    let have_nodes_gone = operation.churn.is_some()
         && operation
             .current()
-            .is_some_and(|wave| wave.verified_nodes().next().is_none());
+            .is_some_and(|wave| !wave.has_verified_nodes());
     let (reason, message) = match &hold.cause {
         PauseCause::Wave(wave) => {
             let next = match wave {
-                _ if has_gone => {
+                _ if have_nodes_gone => {
                     format!("the nodes of wave {wave} have gone; to start it again on others")
                 }
                 1 => "the first wave is done; to continue".to_owned(),
@@ -196,7 +235,7 @@ pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
             )
         }
         PauseCause::Person { reason } => {
-            let why = limits::because(reason);
+            let why = limits::format_reason(reason);
             (
                 Code::PAUSED,
                 format!("paused by a person{why}; to continue: kctl operation resume {id}"),

@@ -1,4 +1,5 @@
-//! Limits that people set on changing nodes: holds on nodes and groups, maintenance windows, decommissioning.
+//! Enforces the limits that people set on changes: holds on nodes and groups, and maintenance windows.
+//! Also decides when a decommissioned node has finished leaving.
 //!
 //! Holds and windows apply when nodes are dispatched, and before a removal scans for its first entity. A held node's
 //! deadline does not run.
@@ -9,8 +10,8 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Purpose, Stage};
 
 use super::fleet::Fleet;
-use super::node_lookup::present;
-use super::{PlanningRound, WaitingOn};
+use super::node_lookup::current_report;
+use super::{PlanningRound, WaitingOn, barrier};
 use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::maintenance::NodeChange;
@@ -19,7 +20,7 @@ use crate::state::operation::StepKind;
 use crate::state::window;
 
 /// The reason that a person gave, in parentheses; empty if there is none.
-pub(crate) fn because(reason: &str) -> String {
+pub(crate) fn format_reason(reason: &str) -> String {
     if reason.is_empty() {
         String::new()
     } else {
@@ -28,7 +29,7 @@ pub(crate) fn because(reason: &str) -> String {
 }
 
 /// Why nothing new may begin in the operation's group, if so. A rescue also continues outside of maintenance windows.
-pub(crate) fn closed(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
+pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
     let waiting = |reason: Code, message, since| {
@@ -42,27 +43,27 @@ pub(crate) fn closed(round: &PlanningRound<'_>, kind: StepKind) -> Option<Waitin
     if let Some(hold) = &group.hold {
         let message = format!(
             "group {name} is held{}; to continue: kctl group unhold {name}",
-            because(&hold.reason)
+            format_reason(&hold.reason)
         );
         return waiting(Code::GROUP_HELD, message, hold.since);
     }
-    let serves = kind.reloads() || kind == StepKind::Detach;
-    if !serves || round.operation.purpose() == Purpose::Rescue {
+    let affects_clients = kind.reloads() || kind == StepKind::Detach;
+    if !affects_clients || round.operation.purpose() == Purpose::Rescue {
         return None;
     }
-    let opens = window::opens_at(&group.windows, round.now)?;
+    let opens_at = window::opens_at(&group.windows, round.now)?;
     let message = format!(
-        "outside the maintenance windows of group {name}; the next one opens at {opens}; to remove all windows: kctl group set {name} --no-windows"
+        "outside the maintenance windows of group {name}; the next one opens at {opens_at}; to remove all windows: kctl group set {name} --no-windows"
     );
     waiting(
         Code::WINDOW_CLOSED,
         message,
-        round.operation.progressed_at(),
+        round.operation.last_progress_at(),
     )
 }
 
 /// Why the node may not be changed, if so.
-pub(crate) fn held(
+pub(crate) fn check_node_hold(
     node: &NodeId,
     record: Option<&Node>,
     operation: &OperationId,
@@ -71,7 +72,7 @@ pub(crate) fn held(
     let message = format!(
         "node {node} is held{}; to continue: kctl node unhold {node}; to go on without it: kctl operation excuse {operation} --node {node} -m \
          REASON",
-        because(&hold.reason)
+        format_reason(&hold.reason)
     );
     Some(WaitingOn {
         node: Some(node.clone()),
@@ -82,76 +83,84 @@ pub(crate) fn held(
 }
 
 /// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has stopped managing the kept plugins.
-pub(crate) fn forget_left(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
-    let done = |(node, record): (&NodeId, &Node)| {
-        let leaving = record.leaving.as_ref()?;
-        let report = present(Some(record), fleet.reports.get(node))?;
-        let grant = record.leaves_under()?;
-        let status = &report.status;
-        // The report must answer the current spec, which may name more plugins than an earlier one.
-        let proof = if leaving.keeps_plugins {
-            proof_of_release(grant, status)
-        } else {
-            proof(grant, status)
-        };
-        let proof = proof.filter(|_| status.spec_hash == node_spec(state, node).hash())?;
-        let change = NodeChange::Forget {
-            proof,
-            answer: Some((record.boot, grant)),
-        };
-        Some(Command::ChangeNode {
-            node: node.clone(),
-            change,
-            reason: leaving.reason.clone(),
-        })
+pub(crate) fn plan_forgetting_nodes(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
+    state
+        .nodes
+        .iter()
+        .filter_map(|(node, record)| plan_forgetting_node(state, fleet, node, record))
+        .collect()
+}
+
+fn plan_forgetting_node(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    record: &Node,
+) -> Option<Command> {
+    let leaving = record.leaving.as_ref()?;
+    let report = current_report(Some(record), fleet.reports.get(node))?;
+    let grant = record.leaves_under()?;
+    let status = &report.status;
+    let proof = if leaving.keeps_plugins {
+        prove_plugins_handed_over(grant, status)?
+    } else {
+        prove_plugins_removed(grant, status)?
     };
-    state.nodes.iter().filter_map(done).collect()
+    // The report must answer the current spec, which may name more plugins than an earlier one.
+    if status.spec_hash != node_spec(state, node).hash() {
+        return None;
+    }
+    let change = NodeChange::Forget {
+        proof,
+        answer: Some((record.boot, grant)),
+    };
+    Some(Command::ChangeNode {
+        node: node.clone(),
+        change,
+        reason: leaving.reason.clone(),
+    })
 }
 
 /// What would keep the node's Kong from serving or restarting with its plugins once its agent is gone.
-pub(crate) fn needs_agent(status: &NodeStatus) -> Option<Failure> {
+pub(crate) fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
     const CODES: [Code; 4] = [
         Code::PUT_BACK_DUE,
         Code::DRIFT_CONF,
         Code::DRIFT_FILES,
         Code::IN_USE_NOT_ENABLED,
     ];
-    let drained = || {
-        status.drained.then(|| {
-            Failure::new(
-                Code::DRAINING,
-                "the node is not back in its load balancer yet",
-            )
-        })
-    };
-    status
+    if let Some(condition) = status
         .conditions
         .iter()
         .find(|condition| CODES.contains(&condition.code))
-        .cloned()
-        .or_else(drained)
+    {
+        return Some(condition.clone());
+    }
+    status.drained.then(|| {
+        Failure::new(
+            Code::DRAINING,
+            "the node is not back in its load balancer yet",
+        )
+    })
 }
 
 /// The proof that a node which keeps its plugins may be forgotten.
-fn proof_of_release(grant: Grant, status: &NodeStatus) -> Option<String> {
-    let is_free = status.observed_generation >= grant.index && needs_agent(status).is_none();
+fn prove_plugins_handed_over(grant: Grant, status: &NodeStatus) -> Option<String> {
+    let is_free =
+        status.observed_generation >= grant.index && find_need_for_agent(status).is_none();
     is_free.then(|| "it keeps its plugins, and its agent no longer manages them".into())
 }
 
-/// The proof that the node may be forgotten, if its agent's answer to the grant to leave contains one.
-fn proof(grant: Grant, status: &NodeStatus) -> Option<String> {
+/// The proof that a node which removes its plugins under `grant` may be forgotten.
+fn prove_plugins_removed(grant: Grant, status: &NodeStatus) -> Option<String> {
     if status.kong.state == KongState::Down {
         return Some("no Kong runs there; its files were left in place".into());
     }
-    let empty = status.plugins.values().all(|p| {
-        // Files that other people put there under that name are not kctl's.
-        let theirs = p
-            .failure
-            .as_ref()
-            .is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS);
-        p.grant == grant
-            && p.staged.is_empty()
-            && (theirs || (p.stage == Stage::Absent && p.loaded.is_none()))
+    let is_empty = status.plugins.values().all(|plugin| {
+        let is_absent = plugin.stage == Stage::Absent && plugin.loaded.is_none();
+        plugin.grant == grant
+            && plugin.staged.is_empty()
+            && (is_absent || barrier::is_foreign(plugin))
     });
-    empty.then(|| "nothing of kctl's is left there".into())
+    is_empty.then(|| "nothing of kctl's is left there".into())
 }

@@ -1,6 +1,7 @@
-//! Decides when the second part of plugin migrations may run. It deletes what former releases still read.
+//! Decides when a node may run `kong migrations finish` for its plugins.
 //!
-//! The leader requests it (`FinishMigrations`) when no node may run another release.
+//! That second part of a migration deletes what former releases still read. So the leader requests it
+//! (`FinishMigrations`) only when no node of the same database may run another release.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
@@ -8,57 +9,77 @@ use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{Fleet, Liveness};
-use super::node_lookup::present;
+use super::node_lookup::current_report;
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::{Operation, StepKind};
 
 /// Whether `node` may finish its migrations: every node of its group and of its database has reported that it runs no
 /// other release of the plugins with tables, and no operation is about to change that.
 pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> bool {
-    let (Some(own), Some(status)) = (state.nodes.get(node), fleet.status(node)) else {
+    let (Some(record), Some(status)) = (state.nodes.get(node), fleet.status(node)) else {
         return false;
     };
     let loaded = status
         .plugins
         .iter()
         .filter_map(|(name, plugin)| Some((name, plugin.loaded.as_ref()?.digest)));
-    let tabled: Vec<_> = loaded
+    let releases_with_migrations: Vec<_> = loaded
         .filter(|(_, digest)| has_migrations(state, digest))
         .collect();
 
-    // An upgrade that has changed no node yet may need these migrations finished before its own can run.
-    let may_downgrade =
-        |o: &Operation| o.allow_downgrade || !o.touched(&[StepKind::Enable]).is_empty();
-    let unsettled: Vec<_> = state
+    let changing_groups: Vec<_> = state
         .live_operations()
-        .filter(|o| may_downgrade(o))
-        .map(|o| &o.group)
+        .filter(|operation| can_bring_older_release(operation))
+        .map(|operation| &operation.group)
         .collect();
-    let shares = |other: &Node| {
-        other.group == own.group
-            || (!own.facts.datastore.is_empty() && other.facts.datastore == own.facts.datastore)
-    };
-    let is_ready = |(id, other): (&NodeId, &Node)| {
-        let report = present(Some(other), fleet.reports.get(id));
-        let report = report.filter(|_| fleet.liveness(id, now) == Liveness::Live);
-        let agrees = |(plugin, digest): &(&PluginName, Digest)| {
-            let wanted = state
-                .plugin(&other.group, plugin)
-                .filter(|p| p.target.includes(id))
-                .and_then(|p| p.release);
-            wanted.is_none_or(|wanted| wanted == *digest)
-                && report.is_some_and(|report| runs_only(&report.status, plugin, wanted, digest))
-        };
-        !unsettled.contains(&&other.group) && tabled.iter().all(agrees)
-    };
-    state
+
+    let mut affected_nodes = state
         .nodes
         .iter()
-        .filter(|(_, other)| shares(other))
-        .all(is_ready)
+        .filter(|(_, other)| is_on_same_database(record, other));
+    affected_nodes.all(|(id, other)| {
+        !changing_groups.contains(&&other.group)
+            && releases_with_migrations.iter().all(|(plugin, digest)| {
+                has_no_other_release(state, fleet, now, id, other, plugin, digest)
+            })
+    })
 }
 
-/// A release that the catalogue has forgotten may have some.
+/// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet does
+/// not count: it may need these migrations finished before its own can run.
+fn can_bring_older_release(operation: &Operation) -> bool {
+    operation.allow_downgrade || !operation.touched(&[StepKind::Enable]).is_empty()
+}
+
+fn is_on_same_database(node: &Node, other: &Node) -> bool {
+    let datastore = &node.facts.datastore;
+    other.group == node.group || (!datastore.is_empty() && other.facts.datastore == *datastore)
+}
+
+/// Whether the node neither should run nor does run another release of `plugin` than `digest`. Only a
+/// live agent can confirm that.
+fn has_no_other_release(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    node: &NodeId,
+    record: &Node,
+    plugin: &PluginName,
+    digest: &Digest,
+) -> bool {
+    let Some(report) = current_report(Some(record), fleet.reports.get(node)) else {
+        return false;
+    };
+    let wanted = state
+        .plugin(&record.group, plugin)
+        .filter(|installed| installed.target.includes(node))
+        .and_then(|installed| installed.release);
+    fleet.liveness(node, now) == Liveness::Live
+        && wanted.is_none_or(|wanted| wanted == *digest)
+        && is_running_only(&report.status, plugin, wanted, digest)
+}
+
+/// Whether the release has migrations. A release that the catalogue has forgotten may have some.
 fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     state
         .releases
@@ -67,7 +88,7 @@ fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
 }
 
 /// Whether the node has loaded `wanted`, and no worker may run another release than `digest`.
-fn runs_only(
+fn is_running_only(
     status: &NodeStatus,
     plugin: &PluginName,
     wanted: Option<Digest>,
@@ -78,9 +99,9 @@ fn runs_only(
         .get(plugin)
         .and_then(|p| p.loaded.as_ref())
         .map(|release| release.digest);
-    let by_hand = status
+    let has_unmanaged_copy = status
         .found
         .iter()
         .any(|found| found.plugin == *plugin && found.digest != Some(*digest));
-    loaded == wanted && !by_hand && status.kong.old_workers == 0
+    loaded == wanted && !has_unmanaged_copy && status.kong.old_workers == 0
 }

@@ -17,7 +17,7 @@ use crate::state::model::Node;
 use crate::state::operation::NodeStep;
 
 /// If a step has fewer than one node in this many, lookups are cheaper than a walk.
-const SPARSE: usize = 16;
+const SPARSE_RATIO: usize = 16;
 
 /// A node of a step, with its record and report.
 #[derive(Clone, Copy)]
@@ -30,9 +30,13 @@ pub(crate) struct JoinedNode<'a> {
 }
 
 impl<'a> JoinedNode<'a> {
+    pub fn is_ephemeral(&self) -> bool {
+        self.record.is_some_and(|record| record.ephemeral.is_some())
+    }
+
     /// The node's status of `plugin`, if it answers `grant`.
     pub fn answer(&self, plugin: &PluginName, grant: Grant) -> Option<&'a PluginStatus> {
-        present(self.record, self.report)?
+        current_report(self.record, self.report)?
             .status
             .plugins
             .get(plugin)
@@ -41,7 +45,7 @@ impl<'a> JoinedNode<'a> {
 }
 
 /// `report`, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-pub(crate) fn present<'a>(
+pub(crate) fn current_report<'a>(
     record: Option<&Node>,
     report: Option<&'a AgentReport>,
 ) -> Option<&'a AgentReport> {
@@ -49,19 +53,19 @@ pub(crate) fn present<'a>(
     report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
-/// Joins `entries`, which are in order of node ids, with records and reports. `of`: how many nodes the step has.
-pub(crate) fn walk<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
+/// Joins `entries`, which are in order of node ids, with records and reports.
+pub(crate) fn join_nodes<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
     round: &PlanningRound<'a>,
-    of: usize,
+    nodes_in_step: usize,
     entries: I,
 ) -> impl Iterator<Item = JoinedNode<'a>> + use<'a, I> {
     let state = round.state;
     let fleet = round.fleet;
-    let sparse = of < state.nodes.len().max(fleet.reports.len()) / SPARSE;
+    let is_sparse = nodes_in_step < state.nodes.len().max(fleet.reports.len()) / SPARSE_RATIO;
     let mut records = state.nodes.iter().peekable();
     let mut reports = fleet.reports.iter().peekable();
     entries.map(move |(node, entry)| {
-        let (record, report) = if sparse {
+        let (record, report) = if is_sparse {
             (state.nodes.get(node), fleet.reports.get(node))
         } else {
             (seek(&mut records, node), seek(&mut reports, node))

@@ -1,6 +1,7 @@
-//! Decides when failures stop an operation, and what happens then.
+//! Decides when failures stop an operation, and whether it then pauses or rolls back (`--on-failure`).
 
 use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
@@ -8,71 +9,84 @@ use super::{PlanningRound, database, ephemeral, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
-use crate::state::progress::settled;
+use crate::state::progress::settle_command;
 
 /// Stops the operation if too many nodes failed or vanished, or if no node made progress for too long.
-pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if operation.phase != Phase::Progressing {
         return None;
     }
-    if let Some(way) = operation.stops_at(step) {
-        // A node may miss its deadline before it knows that the database is why.
+    if let Some(reaction) = operation.reaction_to_failures(step) {
+        // Prefer any cause to a missed deadline: a node may miss it before it knows that the database is why.
         let (node, failure) = step
             .failed_nodes()
             .min_by_key(|(_, failure)| failure.code == Code::NODE_DEADLINE)?;
-        return take(
-            round,
-            way,
-            Failure::new(failure.code.clone(), format!("{node}: {}", failure.message)),
-        );
+        let failure = attribute_to_node(node, failure);
+        return Some(pause_or_roll_back(round, reaction, failure));
     }
-    if let Some(failure) = ephemeral::failure(round) {
-        return take(round, operation.policy.on_failure, failure);
+
+    let reaction = operation.policy.on_failure;
+    if let Some(failure) = ephemeral::find_failure(round) {
+        return Some(pause_or_roll_back(round, reaction, failure));
     }
-    let late = stalled(round, step)?;
-    if operation.policy.on_failure != OnFailure::Continue {
-        return take(round, operation.policy.on_failure, late);
+
+    let stall = find_stall(round, step)?;
+    if reaction != OnFailure::Continue {
+        return Some(pause_or_roll_back(round, reaction, stall));
     }
+    // To continue, the operation has to give up the nodes that are stuck.
     let verdicts = step
         .acting_nodes()
-        .map(|node| (node.clone(), Verdict::Failed(late.clone())))
+        .map(|node| (node.clone(), Verdict::Failed(stall.clone())))
         .collect();
-    settled(round.state, operation, verdicts)
+    settle_command(round.state, operation, verdicts)
 }
 
-pub(super) fn take(round: &PlanningRound<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
+/// Turns a node's failure into the operation's. `traffic::wave::was_paused_for` parses this format.
+pub(super) fn attribute_to_node(node: &NodeId, failure: &Failure) -> Failure {
+    Failure::new(failure.code.clone(), format!("{node}: {}", failure.message))
+}
+
+pub(super) fn pause_or_roll_back(
+    round: &PlanningRound<'_>,
+    reaction: OnFailure,
+    failure: Failure,
+) -> Command {
     let operation = round.operation;
-    // A removal does not roll back for a failed node, nor does an operation whose batch is past the point of no return.
-    // They pause, so that a person looks at the failure.
-    let forward = operation.kind == OperationKind::Remove
-        || batch::past_return(round.state, operation).is_some();
-    if way == OnFailure::Pause || forward {
-        return Some(round.hold(PauseCause::Failure(failure)));
+    // A removal does not roll back for a failed node, nor does an operation whose batch is past the point
+    // of no return. They pause, so that a person looks at the failure.
+    let can_roll_back = operation.kind != OperationKind::Remove
+        && batch::sibling_past_return(round.state, operation).is_none();
+    if reaction == OnFailure::Pause || !can_roll_back {
+        return round.pause_command(PauseCause::Failure(failure));
     }
-    Some(round.reroute(
+    round.reroute_command(
         Phase::RollingBack,
         Some(failure),
         runbook::rollback(operation),
-    ))
+    )
 }
 
-/// The failure when nodes act and none of them got a verdict within the progress deadline.
-fn stalled(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
+/// Returns a failure if nodes act, and none of them got a verdict within the progress deadline.
+fn find_stall(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
     let operation = round.operation;
-    let deadline = operation.policy.progress_deadline_ms;
+    let node = step.acting_nodes().next()?;
+    let deadline_ms = operation.policy.progress_deadline_ms;
+    // Under a new leader, the deadline starts when the agents have had time to report.
     let since = operation
-        .progressed_at()
+        .last_progress_at()
         .max(round.fleet.leader_since.plus_ms(GRACE_MS));
-    let acting = step.acting_nodes().next()?;
-    (deadline > 0 && round.now.since(since) > deadline).then(|| {
-        if let Some(outage) = database::outage(round.fleet, acting, round.now) {
-            return database::overdue(&outage, deadline);
-        }
-        let message = format!(
-            "no node finished its step for {} s; {acting} is still working on it",
-            deadline / 1000
-        );
-        Failure::new(Code::PROGRESS_DEADLINE, message)
-    })
+    if deadline_ms == 0 || round.now.since(since) <= deadline_ms {
+        return None;
+    }
+
+    if let Some(outage) = database::check_outage(round.fleet, node, round.now) {
+        return Some(database::deadline_failure(&outage, deadline_ms));
+    }
+    let message = format!(
+        "no node finished its step for {} s; {node} is still working on it",
+        deadline_ms / 1000
+    );
+    Some(Failure::new(Code::PROGRESS_DEADLINE, message))
 }

@@ -1,7 +1,12 @@
-//! Keeps single nodes from holding up the way back for the others (I24).
+//! Keeps a single node from delaying a *rescue*: a rollback, an abort, or an undo that ends harm.
 //!
-//! Files never hold up a rollback. By the step `unstage`, new requests get the former release, and each agent deletes the files
-//! as soon as it can.
+//! A rescue waits only where it would lose data, keep Kong from starting, or override a person's hold
+//! (I24). So the leader
+//!
+//! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
+//!   release, and each agent deletes the files as soon as it can;
+//! - excuses nodes that are held or unreachable;
+//! - does not count stuck nodes against the limits on parallel reloads.
 
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
@@ -15,31 +20,32 @@ use crate::state::intervene::has_room_for;
 use crate::state::operation::{Intervention, RequestKey, Step, StepKind};
 
 /// How many milliseconds a connected agent gets to delete the files.
-const DEADLINE_MS: u64 = 30_000;
+const UNSTAGE_DEADLINE_MS: u64 = 30_000;
 /// The same while old workers may need the files. Most of them end sooner; one with a websocket may run for days.
-const OLD_WORKERS_MS: u64 = 2_000;
+const OLD_WORKERS_DEADLINE_MS: u64 = 2_000;
 
-/// Whether the rollback goes on without a node that was `dispatched` and has not deleted its files yet.
-pub(super) fn leaves_files(
+/// Whether the rollback goes on without a node that has not deleted its files yet.
+pub(super) fn can_leave_files_behind(
     round: &PlanningRound<'_>,
     step: &Step,
     node: &NodeId,
     answer: Option<&PluginStatus>,
-    dispatched: Timestamp,
+    dispatched_at: Timestamp,
 ) -> bool {
     if step.kind != StepKind::Unstage || Mutant::RollbackWaitsForFiles.is_planted() {
         return false;
     }
-    let waited_ms = round.now.since(dispatched);
-    if answer.is_some_and(|answer| answer.old_workers > 0) && waited_ms > OLD_WORKERS_MS {
+    let waited_ms = round.now.since(dispatched_at);
+    if answer.is_some_and(|answer| answer.old_workers > 0) && waited_ms > OLD_WORKERS_DEADLINE_MS {
         return true;
     }
     // Ephemeral nodes have their own rules for silence.
-    !round.state.is_ephemeral(node) && (is_unreachable(round, node) || waited_ms > DEADLINE_MS)
+    !round.state.is_ephemeral(node)
+        && (is_unreachable(round, node) || waited_ms > UNSTAGE_DEADLINE_MS)
 }
 
 /// Excuses a node as a person would, if it cannot act and the other nodes need not wait for it.
-pub(super) fn excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if operation.purpose() != Purpose::Rescue {
         return None;
@@ -47,13 +53,12 @@ pub(super) fn excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> 
     let (node, reason) = step
         .open_nodes()
         .find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
-    let excused = &operation.interventions.excused;
-    let is_last = operation
-        .nodes()
-        .iter()
-        .all(|other| other == node || excused.contains_key(other));
     let what = Intervention::Excuse { node: node.clone() };
-    (!is_last && has_room_for(round.state, operation, &what)).then(|| Command::Intervene {
+    // `apply` would reject the excuse in both cases.
+    if operation.is_last_unexcused_node(node) || !has_room_for(round.state, operation, &what) {
+        return None;
+    }
+    Some(Command::Intervene {
         operation: operation.id.clone(),
         request: RequestKey {
             id: format!("{}/{}/{node}", operation.id, step.kind),
@@ -85,15 +90,15 @@ fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Op
     }
 }
 
-/// Whether a dispatched node counts for the limits on nodes that reload at once. A node that is stuck does not reload. On the
-/// way back, it must not keep its place from the others.
-pub(super) fn takes_place(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+/// Whether a dispatched node counts against the limits on parallel reloads. A stuck node does not
+/// reload, so it must not block the others while they return to a former release.
+pub(super) fn is_using_slot(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !round.operation.purpose().goes_back() {
         return true;
     }
     let is_stuck = |plugin: &PluginStatus| plugin.waiting.is_some() || plugin.failure.is_some();
     match round.fleet.status(node) {
-        // It is out of service, and the limits keep the others in.
+        // A drained node is out of service, and the limits are what keeps the others in service.
         Some(status) if status.drained && !round.state.is_held(node) => true,
         Some(status) if status.plugins.values().any(is_stuck) => false,
         _ => !round.state.is_held(node) && !is_unreachable(round, node),

@@ -1,5 +1,13 @@
 //! Expands an operation into its steps. The leader does this before proposing, so that members of different versions
 //! cannot expand the same request differently.
+//!
+//! | Operation        | Steps                               | Steps that take it back  |
+//! |------------------|-------------------------------------|--------------------------|
+//! | Install, upgrade | stage, preflight, enable (in waves) | restore, unstage         |
+//! | Removal          | detach, disable (in waves), purge   | restore (waves), attach  |
+//!
+//! *Stage* puts the files on a node; *unstage* and *purge* delete them. *Detach* deletes the plugin's
+//! configurations in Kong, and *attach* re-creates them. The other steps after the preflight reload Kong.
 
 use std::collections::BTreeSet;
 
@@ -34,25 +42,23 @@ pub fn install_after(
     others: &[NodeId],
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
-    let everywhere = |kind| Step::new(kind, 0, first.iter().chain(others).cloned());
-    let first = (!first.is_empty()).then(|| Step::new(StepKind::Enable, 1, first.iter().cloned()));
-    let later = in_waves(
-        state,
-        StepKind::Enable,
-        &by_admin(state, others, false),
-        waves,
-    )?;
+    let mut enable_steps = Vec::new();
+    if !first.is_empty() {
+        enable_steps.push(Step::new(StepKind::Enable, 1, first.iter().cloned()));
+    }
+    let order = sort_by_admin_api(state, others, AdminNodes::Last);
+    enable_steps.extend(build_waves(state, StepKind::Enable, &order, waves)?);
 
-    let enable = first
-        .into_iter()
-        .chain(later)
-        .zip(1..)
-        .map(|(step, wave)| Step { wave, ..step });
-    Ok([StepKind::Stage, StepKind::Preflight]
-        .map(everywhere)
-        .into_iter()
-        .chain(enable)
-        .collect())
+    let all_nodes = first.iter().chain(others).cloned();
+    let mut steps = vec![
+        Step::new(StepKind::Stage, 0, all_nodes.clone()),
+        Step::new(StepKind::Preflight, 0, all_nodes),
+    ];
+    // Number the waves again, because the wave of `first` shifts the others.
+    for (wave, step) in (1..).zip(enable_steps) {
+        steps.push(Step { wave, ..step });
+    }
+    Ok(steps)
 }
 
 /// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first), purge everywhere.
@@ -65,8 +71,13 @@ pub fn remove(
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
     let mut steps = vec![Step::new(StepKind::Detach, 0, [])];
-    let order = by_admin(state, nodes, !Mutant::DisableOrderReversed.is_planted());
-    steps.extend(in_waves(state, StepKind::Disable, &order, waves)?);
+    let admin_nodes = if Mutant::DisableOrderReversed.is_planted() {
+        AdminNodes::Last
+    } else {
+        AdminNodes::First
+    };
+    let order = sort_by_admin_api(state, nodes, admin_nodes);
+    steps.extend(build_waves(state, StepKind::Disable, &order, waves)?);
     steps.push(Step::new(StepKind::Purge, 0, nodes.iter().cloned()));
     Ok(steps)
 }
@@ -75,18 +86,20 @@ pub fn remove(
 pub fn rollback(operation: &Operation) -> Vec<Step> {
     let enabled = operation.touched(&[StepKind::Enable]);
     let staged = operation.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
-    let restore = (!enabled.is_empty()).then(|| Step::new(StepKind::Restore, 0, enabled));
-    restore
-        .into_iter()
-        .chain([Step::new(StepKind::Unstage, 0, staged)])
-        .collect()
+    let mut steps = Vec::new();
+    if !enabled.is_empty() {
+        steps.push(Step::new(StepKind::Restore, 0, enabled));
+    }
+    steps.push(Step::new(StepKind::Unstage, 0, staged));
+    steps
 }
 
 /// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin get it back, those
 /// with an Admin API last; then the entities are re-created. Empty if the removal has taken nothing away yet.
-pub fn compensation(state: &ClusterState, operation: &Operation) -> Vec<Step> {
-    let mut named = BTreeSet::new();
-    let mut again: Vec<Vec<NodeId>> = Vec::new();
+pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<Step> {
+    // A removal that started over names a node in several waves, but restores it only once.
+    let mut seen_nodes = BTreeSet::new();
+    let mut waves: Vec<Vec<NodeId>> = Vec::new();
     for step in operation
         .steps
         .iter()
@@ -98,26 +111,31 @@ pub fn compensation(state: &ClusterState, operation: &Operation) -> Vec<Step> {
             .iter()
             .filter(|(_, entry)| entry.grant.is_some())
             .map(|(node, _)| node.clone());
-        let (admin, plain): (Vec<_>, Vec<_>) = dropped
-            .filter(|node| named.insert(node.clone()))
+        let (with_admin_api, without_admin_api): (Vec<_>, Vec<_>) = dropped
+            .filter(|node| seen_nodes.insert(node.clone()))
             .partition(|node| has_admin_api(&state.nodes, node));
-        again.extend([plain, admin].into_iter().filter(|nodes| !nodes.is_empty()));
+        waves.extend(
+            [without_admin_api, with_admin_api]
+                .into_iter()
+                .filter(|nodes| !nodes.is_empty()),
+        );
     }
-    again.sort_by_key(|nodes| nodes.iter().any(|node| has_admin_api(&state.nodes, node)));
-    let restore = again
-        .into_iter()
-        .zip(1..)
-        .map(|(nodes, wave)| Step::new(StepKind::Restore, wave, nodes));
-    let attach = state
-        .has_to_attach(operation)
-        .then(|| Step::new(StepKind::Attach, 0, []));
-    restore.chain(attach).collect()
+    waves.sort_by_key(|nodes| nodes.iter().any(|node| has_admin_api(&state.nodes, node)));
+
+    let mut steps: Vec<_> = (1..)
+        .zip(waves)
+        .map(|(wave, nodes)| Step::new(StepKind::Restore, wave, nodes))
+        .collect();
+    if state.has_to_attach(operation) {
+        steps.push(Step::new(StepKind::Attach, 0, []));
+    }
+    steps
 }
 
 /// Steps that abort an operation.
 pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     match operation.kind {
-        OperationKind::Remove => compensation(state, operation),
+        OperationKind::Remove => compensate_removal(state, operation),
         OperationKind::Install | OperationKind::Upgrade => rollback(operation),
     }
 }
@@ -125,19 +143,19 @@ pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
 /// Steps of a retry: the interrupted step again, and all that follow it. With `failed_only`, only nodes that failed
 /// start over; otherwise all nodes without a verdict do too. Verified and excused nodes keep their verdict.
 pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
-    let rest = operation.steps.get(operation.cursor..).unwrap_or_default();
-    let again = rest
+    let remaining_steps = operation.steps.get(operation.cursor..).unwrap_or_default();
+    let fresh_steps = remaining_steps
         .iter()
         .map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
-    let mut steps: Vec<_> = again.collect();
-    if let (Some(first), Some(before)) = (steps.first_mut(), rest.first()) {
-        for (node, entry) in &before.nodes {
-            let anew = match &entry.verdict {
+    let mut steps: Vec<_> = fresh_steps.collect();
+    if let (Some(first), Some(interrupted)) = (steps.first_mut(), remaining_steps.first()) {
+        for (node, entry) in &interrupted.nodes {
+            let starts_over = match &entry.verdict {
                 Some(Verdict::Failed(_)) => true,
                 Some(Verdict::Verified | Verdict::Excused) => false,
                 None => !failed_only,
             };
-            if !anew {
+            if !starts_over {
                 first.nodes.insert(node.clone(), entry.clone());
             }
         }
@@ -164,25 +182,40 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     })
 }
 
-fn by_admin(state: &ClusterState, nodes: &[NodeId], admin_first: bool) -> Vec<NodeId> {
+/// Where the nodes with an Admin API go in an order.
+#[derive(Clone, Copy)]
+enum AdminNodes {
+    First,
+    Last,
+}
+
+fn sort_by_admin_api(
+    state: &ClusterState,
+    nodes: &[NodeId],
+    admin_nodes: AdminNodes,
+) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
-    order.sort_by_key(|n| has_admin_api(&state.nodes, n) != admin_first);
+    // The sort is stable, and puts `false` first.
+    order.sort_by_key(|node| match admin_nodes {
+        AdminNodes::First => !has_admin_api(&state.nodes, node),
+        AdminNodes::Last => has_admin_api(&state.nodes, node),
+    });
     order
 }
 
 /// Nodes of a wave act in any order. So no wave mixes nodes with and without an Admin API: there is a barrier between
 /// the two kinds.
-fn in_waves(
+fn build_waves(
     state: &ClusterState,
     kind: StepKind,
     nodes: &[NodeId],
     waves: &[String],
 ) -> Result<Vec<Step>, Fault> {
     let split = waves::split(nodes, waves)?;
-    let alike =
-        |a: &NodeId, b: &NodeId| has_admin_api(&state.nodes, a) == has_admin_api(&state.nodes, b);
-    let pure = split.iter().flat_map(|wave| wave.chunk_by(alike));
-    Ok(pure
+    let unmixed_waves = split.iter().flat_map(|wave| {
+        wave.chunk_by(|a, b| has_admin_api(&state.nodes, a) == has_admin_api(&state.nodes, b))
+    });
+    Ok(unmixed_waves
         .zip(1..)
         .map(|(nodes, wave)| Step::new(kind, wave, nodes.iter().cloned()))
         .collect())

@@ -1,7 +1,11 @@
-//! Lets a change end only when clients get its configurations (I25).
+//! Lets a change end only when Kong's workers serve its plugin configurations (invariant I25).
 //!
 //! Kong's workers take a while to use an entity that was written, and no API tells when they do. So the leader waits for as long
 //! as Kong's settings allow, also for idle nodes: their next request may come at any moment.
+//!
+//! After its last step, an operation may also be *finishing*: the nodes that write the managed
+//! configurations of its plugin compare them with Kong once more. The operation waits for that, and
+//! records the configurations that clients do not get as *unserved*.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +17,7 @@ use kctl_shared::time::Timestamp;
 
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{Fleet, Liveness};
-use super::traffic::witness::Witness;
+use super::traffic::node_traffic::NodeTraffic;
 use super::{PlanningRound, WaitingOn, configs};
 use crate::state::command::Command;
 use crate::state::model::{ClusterState, Group};
@@ -22,14 +26,15 @@ use crate::state::operation::{OperationKind, StepKind};
 /// How long an upgrade waits for the comparison. A data plane takes up to 10 seconds to connect again after a reload.
 const UPGRADE_DEADLINE_MS: u64 = 60_000;
 
-/// Why not all workers may use the entities yet that were `written`. The node `writer` need not poll the database for them.
-pub(super) fn propagation(
+/// Returns the wait until all workers use the entities that were written at `written_at`. The `writer`
+/// node need not poll the database for them.
+pub(super) fn check_propagation(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
     group: &GroupName,
     writer: Option<&NodeId>,
-    written: Timestamp,
+    written_at: Timestamp,
 ) -> Option<WaitingOn> {
     let delays = state.nodes_of(group).filter_map(|(node, _)| {
         let kong = &fleet.status(node)?.kong;
@@ -45,38 +50,45 @@ pub(super) fn propagation(
         "up to {} s until every worker serves the configurations",
         delay_ms.div_ceil(1000)
     );
-    (now.since(written) < delay_ms).then_some(WaitingOn {
+    (now.since(written_at) < delay_ms).then_some(WaitingOn {
         node: None,
         reason: Code::PROPAGATION,
         message,
-        since: written,
+        since: written_at,
     })
 }
 
-/// As [`propagation`], for entities that a node of the operation's group has written.
-pub(super) fn after_writing(round: &PlanningRound<'_>, written: Timestamp) -> Option<WaitingOn> {
+/// As [`check_propagation`], for entities that a node of the operation's group has written.
+pub(super) fn check_group_propagation(
+    round: &PlanningRound<'_>,
+    written_at: Timestamp,
+) -> Option<WaitingOn> {
     let group = &round.operation.group;
     // Appliers can change, so the writer is certain only in a group of one.
     let mut nodes = round.state.nodes_of(group).map(|(node, _)| node);
-    let only_node = nodes.next().xor(nodes.next());
-    propagation(
+    let only_node = match (nodes.next(), nodes.next()) {
+        (Some(node), None) => Some(node),
+        _ => None,
+    };
+    check_propagation(
         round.state,
         round.fleet,
         round.now,
         group,
         only_node,
-        written,
+        written_at,
     )
 }
 
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
-pub(super) fn finish(round: &mut PlanningRound<'_>) -> Option<Command> {
+pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     let attach = operation
         .steps
         .last()
         .filter(|step| step.kind == StepKind::Attach);
-    if let Some(waiting) = attach.and_then(|step| after_writing(round, step.finished_at?)) {
+    if let Some(waiting) = attach.and_then(|step| check_group_propagation(round, step.finished_at?))
+    {
         return round.wait(waiting);
     }
 
@@ -87,23 +99,28 @@ pub(super) fn finish(round: &mut PlanningRound<'_>) -> Option<Command> {
         .finishing
         .contains_key(operation.plugin.as_str())
     {
-        let workers = configs::workers(round.state, &operation.group, &group.configs);
-        for node in workers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
+        let writers = configs::writers(round.state, &operation.group, &group.configs);
+        for node in writers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
             let report = configs::report_of(round.state, round.fleet, &group.configs, node);
             match find_obstacle(round, group, node, report) {
-                Some(why) if may_pass(round, &why) => {
-                    let since = operation.progressed_at();
+                Some(obstacle) if is_worth_waiting_for(round, &obstacle) => {
+                    let since = operation.last_progress_at();
                     return round.wait(WaitingOn {
                         node: Some(node.clone()),
-                        reason: why.code,
-                        message: why.message,
+                        reason: obstacle.code,
+                        message: obstacle.message,
                         since,
                     });
                 }
-                Some(why) => drop(unserved.insert(String::new(), why)),
-                None => {
-                    unserved.extend(report.into_iter().flat_map(|report| lacking(round, report)))
+                Some(obstacle) => {
+                    // The empty id says that it is unknown which configurations are missing.
+                    unserved.insert(String::new(), obstacle);
                 }
+                None => unserved.extend(
+                    report
+                        .into_iter()
+                        .flat_map(|report| find_refused_configs(round, report)),
+                ),
             }
         }
     }
@@ -137,49 +154,47 @@ fn find_obstacle(
         return is_needed.then(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
     }
     let Some(report) = report.filter(|report| report.is_done()) else {
-        let working = || {
-            Failure::new(
-                Code::IN_PROGRESS,
-                format!("{node} has not finished with the configurations"),
-            )
-        };
-        return Some(
-            report
-                .and_then(|report| report.waiting.clone())
-                .unwrap_or_else(working),
-        );
+        let reported_wait = report.and_then(|report| report.waiting.clone());
+        let message = format!("{node} has not finished with the configurations");
+        return Some(reported_wait.unwrap_or(Failure::new(Code::IN_PROGRESS, message)));
     };
 
     // Data planes of other groups get the release from another operation, and may reject the configurations until then.
     let is_changed =
         |plane: &NodeId| operation.nodes().contains(plane) && !operation.unserved().contains(plane);
-    let mut late = report
-        .late
-        .chunks(1)
-        .filter_map(|plane| data_planes::behind(state, fleet, now, plane, WaitUntil::Stopped));
-    if let Some(plane) = late.find(|plane| plane.node.is_some_and(is_changed)) {
+    let mut lagging_planes = report.late.chunks(1).filter_map(|plane| {
+        data_planes::find_lagging(state, fleet, now, plane, WaitUntil::Stopped)
+    });
+    if let Some(plane) = lagging_planes.find(|plane| plane.node.is_some_and(is_changed)) {
         return Some(Failure::new(data_planes::BEHIND, plane.message));
     }
 
-    let by_agent = report.healed.as_ref()?.at;
-    let written = Witness::of(fleet, node).map_or(by_agent, |witness| witness.exact_time(by_agent));
-    after_writing(round, written).map(|waiting| Failure::new(waiting.reason, waiting.message))
+    // If the node had to write anything, the workers need time to get it.
+    let node_time = report.healed.as_ref()?.at;
+    let written_at = NodeTraffic::of(fleet, node)
+        .map_or(node_time, |traffic| traffic.uncapped_leader_time(node_time));
+    check_group_propagation(round, written_at)
+        .map(|waiting| Failure::new(waiting.reason, waiting.message))
 }
 
-/// The operation locks its plugin and can no longer be aborted. So it waits neither for a person, nor without a limit.
-fn may_pass(round: &PlanningRound<'_>, why: &Failure) -> bool {
+/// Whether the obstacle may still go away by itself. The operation locks its plugin and can no longer be
+/// aborted, so it waits neither for a person to fix a file, nor without a limit.
+fn is_worth_waiting_for(round: &PlanningRound<'_>, obstacle: &Failure) -> bool {
     let operation = round.operation;
     let deadline_ms = if operation.kind == OperationKind::Upgrade {
         UPGRADE_DEADLINE_MS
     } else {
         operation.policy.node_deadline_ms
     };
-    let since = operation.progressed_at().max(round.fleet.leader_since);
-    !is_about_file(&why.code) && round.now.since(since) < deadline_ms
+    let since = operation.last_progress_at().max(round.fleet.leader_since);
+    !is_about_file(&obstacle.code) && round.now.since(since) < deadline_ms
 }
 
 /// The configurations of the operation's plugin that Kong has rejected.
-fn lacking(round: &PlanningRound<'_>, report: &ConfigReport) -> BTreeMap<String, Failure> {
+fn find_refused_configs(
+    round: &PlanningRound<'_>,
+    report: &ConfigReport,
+) -> BTreeMap<String, Failure> {
     let mut refused = report.refused.clone();
     refused.retain(|id, _| {
         report

@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 pub const DEFAULT_WAVES: [&str; 3] = ["1", "25%", "100%"];
 pub const DEFAULT_MAX_PARALLEL: &str = "25%";
 
-fn invalid(what: &str) -> Fault {
+fn invalid_amount(what: &str) -> Fault {
     Fault::new(
         Code::INVALID_ROLLOUT,
         format!("{what:?} is neither a count nor a percent"),
@@ -15,15 +15,35 @@ fn invalid(what: &str) -> Fault {
     .hint("give counts and percents, e.g. --waves 1,25%,100% --max-parallel 2")
 }
 
-/// The number of nodes that `text` means: a count is taken literally, a percent of `total` is rounded by `round`.
-fn share(text: &str, total: usize, round: fn(usize) -> usize) -> Result<usize, Fault> {
-    let number = |digits: &str| digits.trim().parse::<usize>().map_err(|_| invalid(text));
-    match text.strip_suffix('%') {
-        Some(digits) => match number(digits)? {
-            percent if percent <= 100 => Ok(round(percent.saturating_mul(total))),
-            _ => Err(invalid(text)),
-        },
-        None => number(text),
+/// A number of nodes as the user gave it: `3` or `25%`.
+#[derive(Clone, Copy)]
+enum Amount {
+    Count(usize),
+    Percent(usize),
+}
+
+impl Amount {
+    fn parse(text: &str) -> Result<Self, Fault> {
+        let parse_number = |digits: &str| {
+            digits
+                .trim()
+                .parse::<usize>()
+                .map_err(|_| invalid_amount(text))
+        };
+        match text.strip_suffix('%') {
+            Some(digits) => match parse_number(digits)? {
+                percent if percent <= 100 => Ok(Self::Percent(percent)),
+                _ => Err(invalid_amount(text)),
+            },
+            None => parse_number(text).map(Self::Count),
+        }
+    }
+
+    fn resolve_rounding_up(self, total: usize) -> usize {
+        match self {
+            Self::Count(count) => count,
+            Self::Percent(percent) => percent.saturating_mul(total).div_ceil(100),
+        }
     }
 }
 
@@ -33,23 +53,26 @@ fn share(text: &str, total: usize, round: fn(usize) -> usize) -> Result<usize, F
 /// # Errors
 /// `INVALID_ROLLOUT`.
 pub fn check(waves: &[String]) -> Result<(), Fault> {
-    let mut reached = [0, 0];
+    let mut last_count = 0;
+    let mut last_percent = 0;
     for wave in waves {
-        let percent = usize::from(wave.ends_with('%'));
-        let number = share(wave, 100, |hundredths| hundredths / 100)?;
+        let (number, previous) = match Amount::parse(wave)? {
+            Amount::Count(count) => (count, &mut last_count),
+            Amount::Percent(percent) => (percent, &mut last_percent),
+        };
         if number == 0 {
             let message = format!("a wave of {wave} has no node");
             return Err(Fault::new(Code::INVALID_ROLLOUT, message)
                 .hint("begin with 1, e.g. --waves 1,25%,100%"));
         }
-        if number < reached[percent] {
+        if number < *previous {
             let message = format!(
                 "wave {wave} is lower than the one before; waves are cumulative, so each must reach more nodes"
             );
             return Err(Fault::new(Code::INVALID_ROLLOUT, message)
                 .hint("give rising numbers, e.g. --waves 20%,50%,100%"));
         }
-        reached[percent] = number;
+        *previous = number;
     }
     Ok(())
 }
@@ -61,30 +84,32 @@ pub fn check(waves: &[String]) -> Result<(), Fault> {
 /// `INVALID_ROLLOUT`.
 pub fn split<T: Clone>(nodes: &[T], waves: &[String]) -> Result<Vec<Vec<T>>, Fault> {
     let mut reached = 0;
-    let mut out = Vec::new();
-    let all = [waves, &["100%".to_owned()]].concat();
-    for wave in &all {
-        let upto =
-            share(wave, nodes.len(), |hundredths| hundredths.div_ceil(100))?.min(nodes.len());
-        if upto > reached {
-            out.push(nodes[reached..upto].to_vec());
-            reached = upto;
+    let mut node_waves = Vec::new();
+    let cumulative_amounts = [waves, &["100%".to_owned()]].concat();
+    for wave in &cumulative_amounts {
+        let end = Amount::parse(wave)?
+            .resolve_rounding_up(nodes.len())
+            .min(nodes.len());
+        if end > reached {
+            node_waves.push(nodes[reached..end].to_vec());
+            reached = end;
         }
     }
-    Ok(out)
+    Ok(node_waves)
 }
 
 /// Puts a wave of the size of `canary` before `waves`. It must reach at least one node.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
+// RENAME: prepend_canary
 pub fn after_canary(
     canary: String,
     mut waves: Vec<String>,
     total: usize,
 ) -> Result<Vec<String>, Fault> {
-    if share(&canary, total, |hundredths| hundredths.div_ceil(100))? == 0 {
-        return Err(invalid(&canary));
+    if Amount::parse(&canary)?.resolve_rounding_up(total) == 0 {
+        return Err(invalid_amount(&canary));
     }
     waves.insert(0, canary);
     Ok(waves)
@@ -95,10 +120,12 @@ pub fn after_canary(
 /// # Errors
 /// `INVALID_ROLLOUT`.
 pub fn max_parallel(text: &str, total: usize) -> Result<usize, Fault> {
-    if share(text, 100, |hundredths| hundredths)? == 0 {
-        return Err(invalid(text));
+    match Amount::parse(text)? {
+        Amount::Count(0) | Amount::Percent(0) => Err(invalid_amount(text)),
+        Amount::Count(count) => Ok(count),
+        // This is an upper limit, so it rounds down.
+        Amount::Percent(percent) => Ok((percent.saturating_mul(total) / 100).max(1)),
     }
-    Ok(share(text, total, |hundredths| hundredths / 100)?.max(1))
 }
 
 #[cfg(test)]
@@ -152,6 +179,10 @@ mod tests {
             let waves: Vec<_> = good.iter().map(ToString::to_string).collect();
             assert_eq!(check(&waves), Ok(()), "{good:?}");
         }
+    }
+
+    #[test]
+    fn max_parallel_rejects_zero_and_is_at_least_one_node() {
         assert_eq!(
             max_parallel("0", 3).unwrap_err().code,
             Code::INVALID_ROLLOUT

@@ -1,5 +1,5 @@
-//! Who may use the control plane: the tokens of people and scripts, those with which machines join, and the authorities that
-//! issue certificates.
+//! Checks who may use the control plane: the tokens of people and scripts, the tokens with which machines
+//! join, and the authorities that issue certificates.
 //!
 //! A cluster without encryption has none of this, and every caller may do everything.
 //!
@@ -22,7 +22,7 @@ use kctl_shared::name::GroupName;
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 
-pub(super) use change::{change, is_so};
+pub(super) use change::{change, is_already_applied};
 pub use holders::{check_agent, check_holder};
 
 use super::command::Rejection;
@@ -36,7 +36,7 @@ pub use super::stored::access_change::AccessChange;
 pub const MAX_TOKENS: usize = 10_000;
 
 impl Access {
-    /// The token with this id and secret, if it counts at `now`.
+    /// Finds the token with this id and this hash of its secret, if it is valid at `now`.
     ///
     /// # Errors
     /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`.
@@ -77,6 +77,7 @@ impl Access {
     }
 
     /// PEM: the authorities whose certificates are accepted.
+    // RENAME: trusted_authorities
     pub fn trusted(&self) -> String {
         self.authorities
             .iter()
@@ -90,8 +91,9 @@ impl TokenRecord {
     ///
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
+    // RENAME: ensure_admits_to
     pub fn admits_to(&self, group: &GroupName) -> Result<(), Fault> {
-        let uses = self.uses_for(group)?;
+        let uses = self.use_limit_for(group)?;
         if self.keys.len() < uses as usize {
             Ok(())
         } else {
@@ -99,7 +101,8 @@ impl TokenRecord {
         }
     }
 
-    fn uses_for(&self, wanted: &GroupName) -> Result<u32, Fault> {
+    /// How many nodes the token may admit to the group, if it is for that group at all.
+    fn use_limit_for(&self, wanted: &GroupName) -> Result<u32, Fault> {
         let hint = format!("kctl node token create --group {wanted}");
         match &self.purpose {
             TokenPurpose::Nodes { group, uses } if group == wanted => Ok(*uses),
@@ -115,9 +118,11 @@ impl TokenRecord {
         }
     }
 
+    /// Checks that the token may be used for a certificate of `subject` with this key.
+    ///
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
-    fn may_certify(
+    fn ensure_can_certify(
         &self,
         state: &ClusterState,
         subject: &Subject,
@@ -145,7 +150,7 @@ impl TokenRecord {
             }
         };
 
-        // The same key again: the first answer was lost.
+        // A known key is a retry whose first answer was lost, so it needs no further use.
         if self.keys.contains(key) || self.keys.len() < uses as usize {
             return Ok(());
         }
@@ -161,7 +166,7 @@ fn used_up(uses: u32) -> Fault {
     .hint("create another one; for nodes: kctl node token create; for members: kctl cluster token create")
 }
 
-/// The answer of a plain cluster to a request about credentials.
+/// The error of a cluster without encryption for a request about credentials.
 pub fn not_secured() -> Fault {
     Fault::new(
         Code::NOT_SECURED,

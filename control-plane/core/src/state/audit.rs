@@ -1,6 +1,8 @@
-//! The audit log: one record for each change, made by the code that makes the change. So no change is without a record,
-//! and no record without a change. The exception is that ephemeral nodes come and go without records, which would push out
-//! those of people.
+//! Writes the audit log: a hash chain with one record for each change of the state.
+//!
+//! `apply` *drafts* a command's records before it runs the handler, and appends them if the command is
+//! accepted. So there is no change without a record, and no record without a change. The exception is
+//! *churn*: ephemeral nodes come and go without records, which would push out those of people.
 //!
 //! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts, snapshots and
 //! backups. To keep older records, archive them: `kctl audit -o jsonl` writes them, and `kctl audit verify --file`
@@ -18,7 +20,7 @@ use kctl_shared::operation_id::OperationId;
 
 use super::access::AccessChange;
 use super::command::{Command, LogStamp};
-use super::model::{ClusterState, Node};
+use super::model::ClusterState;
 use super::operation::{Operation, Verdict};
 pub use super::stored::audit::Audit;
 
@@ -30,6 +32,7 @@ pub const CONTROL_PLANE: &str = "control-plane";
 /// The content of a record without its position and time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AuditDraft {
+    /// Replaces the command's author, if set.
     pub who: Option<String>,
     pub verb: &'static str,
     pub subject: Subject,
@@ -39,7 +42,16 @@ pub(super) struct AuditDraft {
 }
 
 impl AuditDraft {
-    fn because(self, reason: &str) -> Self {
+    fn new(verb: &'static str, subject: Subject, detail: String) -> Self {
+        Self {
+            verb,
+            subject,
+            detail,
+            ..Self::default()
+        }
+    }
+
+    fn with_reason(self, reason: &str) -> Self {
         Self {
             reason: reason.to_owned(),
             ..self
@@ -48,19 +60,19 @@ impl AuditDraft {
 }
 
 /// Texts shorter than this are not worth sharing.
-const WORTH_SHARING: usize = 256;
+const MIN_INTERNED_LENGTH: usize = 256;
 
 impl Audit {
     /// The copy of the same text in an earlier record, if there is one. Lists of all nodes repeat in every operation.
-    fn shared(&self, detail: Arc<str>) -> Arc<str> {
-        let same = |r: &&Arc<Record>| r.detail.len() == detail.len() && r.detail == detail;
+    fn intern_detail(&self, detail: Arc<str>) -> Arc<str> {
+        if detail.len() < MIN_INTERNED_LENGTH {
+            return detail;
+        }
         let known = self
             .recent
             .iter()
-            .rev()
-            .filter(|_| detail.len() >= WORTH_SHARING)
-            .find(same);
-        known.map_or(detail, |r| r.detail.clone())
+            .rfind(|record| record.detail.len() == detail.len() && record.detail == detail);
+        known.map_or(detail, |record| record.detail.clone())
     }
 
     /// Makes decoded records share one copy of each text.
@@ -69,11 +81,13 @@ impl Audit {
         for record in self
             .recent
             .iter_mut()
-            .filter(|r| r.detail.len() >= WORTH_SHARING)
+            .filter(|r| r.detail.len() >= MIN_INTERNED_LENGTH)
         {
             match texts.get(&record.detail) {
                 Some(text) => Arc::make_mut(record).detail = Arc::clone(text),
-                None => drop(texts.insert(record.detail.clone())),
+                None => {
+                    texts.insert(record.detail.clone());
+                }
             }
         }
     }
@@ -90,7 +104,7 @@ impl Audit {
             subject: draft.subject,
             reason: draft.reason,
             request_id: draft.request_id,
-            detail: self.shared(draft.detail.into()),
+            detail: self.intern_detail(draft.detail.into()),
             previous: self.head,
             hash: GENESIS,
         };
@@ -103,14 +117,14 @@ impl Audit {
     }
 }
 
-fn on(operation: &OperationId) -> Subject {
+fn operation_subject(operation: &OperationId) -> Subject {
     Subject {
         operation: operation.to_string(),
         ..Subject::default()
     }
 }
 
-pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+pub(super) fn join_with_commas<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items
         .into_iter()
         .map(|i| i.to_string())
@@ -119,60 +133,67 @@ pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
 }
 
 /// The records of a command, if it is accepted: one for each change, so one for each operation of a batch.
-pub(super) fn drafts(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
+pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
     let Command::StartBatch { operations } = command else {
-        return draft(state, command).into_iter().collect();
+        return draft_record(state, command).into_iter().collect();
     };
     let new = operations
         .iter()
         .filter(|o| !state.requests.contains_key(&o.request_id));
-    new.map(started).collect()
+    new.map(describe_start).collect()
 }
 
 /// Whether a command changes nothing outside of `group`. Releases belong to no group, and count only once they are installed.
 pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
-    let node_is = |node: &str| {
-        state
-            .nodes
-            .iter()
-            .any(|(id, n)| id.as_str() == node && n.group == *group)
-    };
-    let is_inside = |subject: &Subject| match subject.group.as_str() {
-        "" => node_is(&subject.node),
-        named => named == group.as_str(),
-    };
-    matches!(command, Command::RegisterRelease { .. })
-        || drafts(state, command)
-            .iter()
-            .all(|draft| is_inside(&draft.subject))
+    if matches!(command, Command::RegisterRelease { .. }) {
+        return true;
+    }
+    // The subjects of a command's audit records say what it changes.
+    draft_records(state, command)
+        .iter()
+        .all(|draft| is_subject_in_group(state, &draft.subject, group))
+}
+
+fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupName) -> bool {
+    if subject.group.is_empty() {
+        return state
+            .nodes_of(group)
+            .any(|(id, _)| id.as_str() == subject.node);
+    }
+    subject.group == group.as_str()
 }
 
 /// The record of a command that makes one change, if it is accepted. `None` for a repeated command, and for churn.
-fn draft(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
+fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     if is_repeated(state, command) || is_churn(state, command) {
         return None;
     }
-    let mut draft = of(command, state.feature_level);
+    let mut draft = describe_command(command, state.feature_level);
     let operation = state.operations.get(draft.subject.operation.as_str());
-    if let Some(operation) = operation.filter(|_| draft.subject.plugin.is_empty()) {
+    if let Some(operation) = operation
+        && draft.subject.plugin.is_empty()
+    {
         draft.subject.plugin = operation.plugin.to_string();
         draft.subject.group = operation.group.to_string();
     }
     Some(draft)
 }
 
+/// Whether the node is ephemeral and arrived after the operation began. An operation that waits for days
+/// meets any number of such nodes.
+fn has_arrived_during(state: &ClusterState, operation: &OperationId, node: &NodeId) -> bool {
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
+    record.ephemeral.is_some()
+        && state
+            .operations
+            .get(operation)
+            .is_some_and(|operation| record.joined_at > operation.created_at)
+}
+
 /// Whether the command only follows from an ephemeral node that comes or goes.
 fn is_churn(state: &ClusterState, command: &Command) -> bool {
-    // An operation that waits for days meets any number of them.
-    let came_later = |operation: &OperationId, node: &NodeId| {
-        let record = state
-            .nodes
-            .get(node)
-            .filter(|record| record.ephemeral.is_some());
-        record
-            .zip(state.operations.get(operation))
-            .is_some_and(|(record, o)| record.joined_at > o.created_at)
-    };
     match command {
         Command::ChangeEphemeral { .. } => true,
         Command::RegisterNode { node, .. }
@@ -181,14 +202,16 @@ fn is_churn(state: &ClusterState, command: &Command) -> bool {
         | Command::ForgetLeftover { node, .. } => state.is_ephemeral(node),
         Command::Dispatch {
             operation, nodes, ..
-        } => nodes.iter().all(|node| came_later(operation, node)),
+        } => nodes
+            .iter()
+            .all(|node| has_arrived_during(state, operation, node)),
         Command::Settle {
             operation,
             verdicts,
             ..
-        } => verdicts
-            .iter()
-            .all(|(node, verdict)| *verdict == Verdict::Verified && came_later(operation, node)),
+        } => verdicts.iter().all(|(node, verdict)| {
+            *verdict == Verdict::Verified && has_arrived_during(state, operation, node)
+        }),
         // Every new node writes a file of its own.
         Command::RecordHealed { group, node, .. } => {
             state.is_ephemeral(node) && state.configures_files(group)
@@ -214,9 +237,12 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
             facts,
         } => {
             // The field that differs most often comes first.
-            let same =
-                |n: &Node| (n.boot, &n.facts, &n.nonce, &n.group) == (*boot, facts, nonce, group);
-            state.nodes.get(node).is_some_and(same)
+            state.nodes.get(node).is_some_and(|known| {
+                known.boot == *boot
+                    && known.facts == *facts
+                    && known.nonce == *nonce
+                    && known.group == *group
+            })
         }
         Command::Pin {
             group,
@@ -236,57 +262,57 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
         Command::DismissMember { id, .. } => state.members.get(id).is_some_and(|m| !m.is_wanted()),
         Command::ApproveNode { node, epoch, .. } => state.approved.get(node) == Some(epoch),
-        Command::ChangeNode { node, change, .. } => super::maintenance::is_so(state, node, change),
-        Command::ChangeGroup { group, change, .. } => {
-            super::maintenance::is_group_so(state, group, change)
+        Command::ChangeNode { node, change, .. } => {
+            super::maintenance::is_already_applied(state, node, change)
         }
-        Command::ChangeAccess { change, .. } => super::access::is_so(state, change),
+        Command::ChangeGroup { group, change, .. } => {
+            super::maintenance::is_already_applied_to_group(state, group, change)
+        }
+        Command::ChangeAccess { change, .. } => super::access::is_already_applied(state, change),
         _ => false,
     }
 }
 
-fn started(o: &Operation) -> AuditDraft {
-    let confirmed = if o.policy.configs_gone {
+fn describe_start(operation: &Operation) -> AuditDraft {
+    let confirmation = if operation.policy.configs_gone {
         "; --configs-gone: confirmed by the caller, not checked"
     } else {
         ""
     };
     AuditDraft {
-        verb: o.kind.as_str(),
+        verb: operation.kind.as_str(),
         subject: Subject {
-            group: o.group.to_string(),
-            plugin: o.plugin.to_string(),
-            ..on(&o.id)
+            group: operation.group.to_string(),
+            plugin: operation.plugin.to_string(),
+            ..operation_subject(&operation.id)
         },
-        reason: o.reason.clone(),
-        request_id: o.batch.clone().unwrap_or_else(|| o.request_id.clone()),
-        detail: format!("{} {}{confirmed}", o.version, o.release),
+        reason: operation.reason.clone(),
+        request_id: operation
+            .batch
+            .clone()
+            .unwrap_or_else(|| operation.request_id.clone()),
+        detail: format!("{} {}{confirmation}", operation.version, operation.release),
         who: None,
     }
 }
 
-fn of(command: &Command, level: Level) -> AuditDraft {
-    let plain = |verb, subject, detail: String| AuditDraft {
-        verb,
-        subject,
-        detail,
-        ..AuditDraft::default()
-    };
+/// Words the record of a command, exactly as all members of feature level `level` do.
+fn describe_command(command: &Command, level: Level) -> AuditDraft {
     match command {
         Command::RegisterNode {
             node, group, boot, ..
         } => AuditDraft {
             who: Some(["node/", node.as_str()].concat()),
-            ..plain(
+            ..AuditDraft::new(
                 "node.register",
                 Subject {
                     node: node.to_string(),
-                    ..in_group(group)
+                    ..group_subject(group)
                 },
                 format!("start {boot}"),
             )
         },
-        Command::RegisterRelease { release } => plain(
+        Command::RegisterRelease { release } => AuditDraft::new(
             "release.register",
             Subject {
                 plugin: release.plugin.to_string(),
@@ -294,27 +320,27 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             },
             format!("{} {}", release.version, release.digest),
         ),
-        Command::StartOperation { operation } => started(operation),
-        // A batch has one record for each operation, an ephemeral node none: see `drafts`.
+        Command::StartOperation { operation } => describe_start(operation),
+        // A batch has one record for each operation, an ephemeral node none: see `draft_records`.
         Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
         Command::Dispatch {
             operation,
             step,
             nodes,
-        } => plain(
+        } => AuditDraft::new(
             "operation.dispatch",
-            on(operation),
-            format!("step {step}: {}", list(nodes)),
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(nodes)),
         ),
         Command::Settle {
             operation,
             step,
             verdicts,
             ..
-        } => plain(
+        } => AuditDraft::new(
             "operation.settle",
-            on(operation),
-            format!("step {step}: {}", list(verdicts.keys())),
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(verdicts.keys())),
         ),
         Command::AdvanceCursor {
             operation,
@@ -327,9 +353,9 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             } else {
                 ":"
             };
-            plain(
+            AuditDraft::new(
                 "operation.advance",
-                on(operation),
+                operation_subject(operation),
                 format!("step {from} is over{colon} {summary}"),
             )
         }
@@ -344,19 +370,19 @@ fn of(command: &Command, level: Level) -> AuditDraft {
                 .as_ref()
                 .map(|e| format!(": {}", e.code))
                 .unwrap_or_default();
-            plain(
+            AuditDraft::new(
                 "operation.reroute",
-                on(operation),
+                operation_subject(operation),
                 format!("at step {from}, {}{why}", phase.as_str()),
             )
         }
         Command::AssignApplier {
             operation, node, ..
-        } => plain(
+        } => AuditDraft::new(
             "operation.applier",
             Subject {
                 node: node.to_string(),
-                ..on(operation)
+                ..operation_subject(operation)
             },
             String::new(),
         ),
@@ -365,10 +391,10 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             step,
             entities,
             ..
-        } => plain(
+        } => AuditDraft::new(
             "operation.record-entities",
-            on(operation),
-            format!("step {step}: {}", list(entities.keys())),
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(entities.keys())),
         ),
         Command::ConcludeAttach {
             operation,
@@ -379,11 +405,11 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             let without = if refused.is_empty() {
                 String::new()
             } else {
-                format!(" without {}", list(refused.keys()))
+                format!(" without {}", join_with_commas(refused.keys()))
             };
-            plain(
+            AuditDraft::new(
                 "operation.attached",
-                on(operation),
+                operation_subject(operation),
                 format!("step {from}: {summary}{without}"),
             )
         }
@@ -391,7 +417,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             group,
             plugin,
             version,
-        } => plain(
+        } => AuditDraft::new(
             if version.is_some() {
                 "plugin.pin"
             } else {
@@ -399,33 +425,41 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             },
             Subject {
                 plugin: plugin.to_string(),
-                ..in_group(group)
+                ..group_subject(group)
             },
             version.clone().unwrap_or_default(),
         ),
         Command::MintSealingKey { .. } => {
-            plain("cluster.sealing-key", Subject::default(), String::new())
+            AuditDraft::new("cluster.sealing-key", Subject::default(), String::new())
         }
-        Command::ChangeSealingKey { sealing, .. } => plain(
+        Command::ChangeSealingKey { sealing, .. } => AuditDraft::new(
             "cluster.sealing-key",
             Subject::default(),
             sealing.key.clone(),
         ),
         Command::FinishOperation {
             operation, phase, ..
-        } => plain("operation.finish", on(operation), phase.to_string()),
+        } => AuditDraft::new(
+            "operation.finish",
+            operation_subject(operation),
+            phase.to_string(),
+        ),
         Command::Relapse {
             operation,
             step,
             failures,
-        } => plain(
+        } => AuditDraft::new(
             "operation.relapse",
-            on(operation),
-            format!("step {step}: {}", list(failures.keys())),
+            operation_subject(operation),
+            format!("step {step}: {}", join_with_commas(failures.keys())),
         ),
         Command::Hold {
             operation, from, ..
-        } => plain("operation.hold", on(operation), format!("at step {from}")),
+        } => AuditDraft::new(
+            "operation.hold",
+            operation_subject(operation),
+            format!("at step {from}"),
+        ),
         Command::Intervene {
             operation,
             request,
@@ -435,7 +469,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             verb: "operation.step-in",
             subject: Subject {
                 node: what.node().map(ToString::to_string).unwrap_or_default(),
-                ..on(operation)
+                ..operation_subject(operation)
             },
             reason: reason.clone(),
             request_id: request.id.clone(),
@@ -447,12 +481,12 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             plugin,
             node,
             ..
-        } => plain(
+        } => AuditDraft::new(
             "leftover.forget",
             Subject {
                 plugin: plugin.to_string(),
                 node: node.to_string(),
-                ..in_group(group)
+                ..group_subject(group)
             },
             String::new(),
         ),
@@ -460,29 +494,33 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             id,
             address,
             reason,
-        } => plain("member.admit", member(*id), address.grpc.clone()).because(reason),
+        } => AuditDraft::new("member.admit", member_subject(*id), address.grpc.clone())
+            .with_reason(reason),
         Command::DismissMember { id, reason } => {
-            plain("member.dismiss", member(*id), String::new()).because(reason)
+            AuditDraft::new("member.dismiss", member_subject(*id), String::new())
+                .with_reason(reason)
         }
         Command::ChangeNode {
             node,
             change,
             reason,
-        } => plain(change.verb(), on_node(node), change.detail()).because(reason),
+        } => {
+            AuditDraft::new(change.verb(), node_subject(node), change.detail()).with_reason(reason)
+        }
         Command::SetConfigs { group, revision } => AuditDraft {
             reason: revision.reason.clone(),
             request_id: revision.request.id.clone(),
-            ..plain(
+            ..AuditDraft::new(
                 "config.set",
-                in_group(group),
+                group_subject(group),
                 format!("revision {}: {}", revision.number, revision.summary),
             )
         },
-        Command::AssignConfigApplier { group, node, .. } => plain(
+        Command::AssignConfigApplier { group, node, .. } => AuditDraft::new(
             "config.applier",
             Subject {
                 node: node.to_string(),
-                ..in_group(group)
+                ..group_subject(group)
             },
             String::new(),
         ),
@@ -490,9 +528,9 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             let without = if refused.is_empty() {
                 String::new()
             } else {
-                format!("without {}", list(refused.keys()))
+                format!("without {}", join_with_commas(refused.keys()))
             };
-            plain("config.applied", in_group(group), without)
+            AuditDraft::new("config.applied", group_subject(group), without)
         }
         Command::ConcludeWatch {
             group,
@@ -502,9 +540,9 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             let failure = outcome.undo_failure.as_ref().or(outcome.harm.as_ref());
             let result =
                 failure.map_or(outcome.checked.clone(), |failure| failure.code.to_string());
-            plain(
+            AuditDraft::new(
                 "config.watched",
-                in_group(group),
+                group_subject(group),
                 format!("revision {revision}: {result}"),
             )
         }
@@ -513,11 +551,11 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             node,
             healed,
             ..
-        } => plain(
+        } => AuditDraft::new(
             "config.heal",
             Subject {
                 node: node.to_string(),
-                ..in_group(group)
+                ..group_subject(group)
             },
             healed.what.join("; "),
         ),
@@ -525,11 +563,13 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             group,
             change,
             reason,
-        } => plain(change.verb(), in_group(group), change.detail()).because(reason),
+        } => AuditDraft::new(change.verb(), group_subject(group), change.detail())
+            .with_reason(reason),
         Command::ChangeAccess { change, reason } => {
-            plain(change.verb(), Subject::default(), change.detail(level)).because(reason)
+            AuditDraft::new(change.verb(), Subject::default(), change.detail(level))
+                .with_reason(reason)
         }
-        Command::RaiseFeatureLevel { level } => plain(
+        Command::RaiseFeatureLevel { level } => AuditDraft::new(
             "cluster.feature-level",
             Subject::default(),
             level.to_string(),
@@ -538,25 +578,30 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             node,
             epoch,
             reason,
-        } => plain("node.approve", on_node(node), format!("from epoch {epoch}")).because(reason),
+        } => AuditDraft::new(
+            "node.approve",
+            node_subject(node),
+            format!("from epoch {epoch}"),
+        )
+        .with_reason(reason),
     }
 }
 
-fn in_group(group: &GroupName) -> Subject {
+fn group_subject(group: &GroupName) -> Subject {
     Subject {
         group: group.to_string(),
         ..Subject::default()
     }
 }
 
-fn on_node(node: &NodeId) -> Subject {
+fn node_subject(node: &NodeId) -> Subject {
     Subject {
         node: node.to_string(),
         ..Subject::default()
     }
 }
 
-fn member(id: u64) -> Subject {
+fn member_subject(id: u64) -> Subject {
     Subject {
         member: id.to_string(),
         ..Subject::default()

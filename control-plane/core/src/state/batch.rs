@@ -3,81 +3,93 @@
 //! Each operation has its own steps. No install takes its last step before all others of the batch are ready for
 //! theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
-//! The operations of one command start in one log entry, `StartBatch`.
+//! The operations of one command start in one log entry, `StartBatch`. They are each other's *siblings*.
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
-use kctl_shared::name::PluginName;
+use kctl_shared::name::{NodeId, PluginName};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
 use super::model::ClusterState;
-use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::rejections::outdated;
 
 /// Most operations in a batch; one reload should not bring in more.
 pub const MAX_BATCH: usize = 32;
 
+/// Starts all of the operations, or none.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
     operations: Vec<Operation>,
 ) -> Result<Vec<Event>, Rejection> {
     let batch = operations.first().and_then(|o| o.batch.clone());
-    let alike = batch.is_some() && operations.iter().all(|o| o.batch == batch);
-    if !alike || operations.len() > MAX_BATCH {
+    let has_one_batch_id = batch.is_some() && operations.iter().all(|o| o.batch == batch);
+    if !has_one_batch_id || operations.len() > MAX_BATCH {
         let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
         return Err(Rejection::new(Code::INVALID_OPERATION, message));
     }
 
     // A retry repeats every request of the batch. If only some are known, the id was reused.
-    let known = operations
+    let known_requests = operations
         .iter()
         .filter(|o| state.requests.contains_key(&o.request_id))
         .count();
-    if known > 0 && known < operations.len() {
+    if known_requests > 0 && known_requests < operations.len() {
         return Err(reused(&batch.unwrap_or_default()));
     }
 
     // Work on a copy, so that one rejected operation leaves no trace of the others.
-    let mut next = state.clone();
+    let mut next_state = state.clone();
     let mut events = Vec::new();
-    let mut refused = Vec::new();
-    let in_step: Vec<_> = operations
+    let mut rejections = Vec::new();
+    let companions: Vec<_> = operations
         .iter()
-        .map(|o| in_step(state, o, &operations))
+        .map(|o| find_companions(state, o, &operations))
         .collect();
-    for (operation, in_step) in operations.into_iter().zip(in_step) {
+    for (operation, companions) in operations.into_iter().zip(companions) {
         let plugin = operation.plugin.clone();
-        match lifecycle::start(&mut next, at, operation, &in_step) {
+        match lifecycle::start(&mut next_state, at, operation, &companions) {
             Ok(started) => events.extend(started),
-            Err(rejection) => refused.push((plugin, rejection)),
+            Err(rejection) => rejections.push((plugin, rejection)),
         }
     }
 
-    all_or_none(&refused)?;
-    *state = next;
+    all_or_none(&rejections)?;
+    *state = next_state;
     Ok(events)
 }
 
 /// The plugins that the batch enables in the same waves as that of `operation`. Only those can change a shared module with it.
-fn in_step(state: &ClusterState, operation: &Operation, batch: &[Operation]) -> Vec<PluginName> {
-    let waves = |o: &Operation| -> Vec<Vec<_>> {
-        let enables = o.steps.iter().filter(|step| step.kind == StepKind::Enable);
-        enables
-            .map(|step| step.nodes.keys().cloned().collect())
-            .collect()
-    };
-    let own = waves(operation);
-    let is_in_step = |o: &&Operation| o.group == operation.group && waves(o) == own;
-    let known = batch.iter().filter(|_| state.feature_level >= Level::FOUR);
-    known.filter(is_in_step).map(|o| o.plugin.clone()).collect()
+fn find_companions(
+    state: &ClusterState,
+    operation: &Operation,
+    batch: &[Operation],
+) -> Vec<PluginName> {
+    if state.feature_level < Level::FOUR {
+        return Vec::new();
+    }
+    let waves = nodes_by_wave(operation);
+    batch
+        .iter()
+        .filter(|other| other.group == operation.group && nodes_by_wave(other) == waves)
+        .map(|other| other.plugin.clone())
+        .collect()
+}
+
+fn nodes_by_wave(operation: &Operation) -> Vec<Vec<&NodeId>> {
+    operation
+        .steps_of(StepKind::Enable)
+        .map(|wave| wave.nodes.keys().collect())
+        .collect()
 }
 
 /// The operations of a batch, running or ended; empty if there is no such batch.
+// RENAME: operations_of
 pub fn members<'a>(state: &'a ClusterState, batch: &str) -> impl Iterator<Item = &'a Operation> {
     state
         .operations
@@ -86,7 +98,7 @@ pub fn members<'a>(state: &'a ClusterState, batch: &str) -> impl Iterator<Item =
 }
 
 /// The other operations of the same batch, running or ended.
-pub fn others<'a>(
+pub fn siblings<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
 ) -> impl Iterator<Item = &'a Operation> {
@@ -103,48 +115,62 @@ pub fn rolled_back_sibling<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
 ) -> Option<&'a Operation> {
-    let back = [
-        Phase::RollingBack,
-        Phase::Failed,
-        Phase::Aborted,
-        Phase::Compensated,
-    ];
-    others(state, operation).find(|o| back.contains(&o.phase))
+    siblings(state, operation).find(|sibling| {
+        matches!(
+            sibling.phase,
+            Phase::RollingBack | Phase::Failed | Phase::Aborted | Phase::Compensated
+        )
+    })
 }
 
 /// Another operation of the same batch that can no longer roll back. Then this one cannot either.
-pub fn past_return<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&'a Operation> {
-    others(state, operation).find(|o| goes_only_forward(o))
+pub fn sibling_past_return<'a>(
+    state: &'a ClusterState,
+    operation: &'a Operation,
+) -> Option<&'a Operation> {
+    siblings(state, operation).find(|o| is_irreversible(o))
 }
 
 /// Whether the operation can no longer roll back: it has begun to delete files, or is done.
-pub fn goes_only_forward(operation: &Operation) -> bool {
-    let in_place = operation.phase == Phase::Progressing && operation.current().is_none();
-    in_place || operation.phase == Phase::Succeeded || operation.is_past_return()
+pub fn is_irreversible(operation: &Operation) -> bool {
+    let are_steps_over = operation.phase == Phase::Progressing && operation.current().is_none();
+    are_steps_over || operation.phase == Phase::Succeeded || operation.is_past_return()
 }
 
 /// Another operation of the batch that is not ready yet, if this one is about to end the last step of an install.
-pub fn behind<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&'a Operation> {
-    let installs = operation.kind != OperationKind::Remove && operation.phase == Phase::Progressing;
-    let lasts = installs && operation.cursor + 1 == operation.steps.len();
-    let ready = |o: &Operation| match o.current() {
-        None => true,
-        Some(step) => {
-            o.phase == Phase::Progressing && o.cursor + 1 == o.steps.len() && is_settled(o, step)
-        }
-    };
-    others(state, operation).find(|o| lasts && !o.phase.has_ended() && !ready(o))
+pub fn find_unready_sibling<'a>(
+    state: &'a ClusterState,
+    operation: &'a Operation,
+) -> Option<&'a Operation> {
+    if operation.kind == OperationKind::Remove || !is_at_last_step(operation) {
+        return None;
+    }
+    siblings(state, operation)
+        .find(|sibling| !sibling.phase.has_ended() && !is_ready_to_end(sibling))
 }
 
-fn is_settled(operation: &Operation, step: &Step) -> bool {
-    step.open_nodes().next().is_none() && operation.stops_at(step).is_none()
+fn is_at_last_step(operation: &Operation) -> bool {
+    operation.phase == Phase::Progressing && operation.cursor + 1 == operation.steps.len()
+}
+
+/// Whether the operation has passed its last barrier, or its nodes' verdicts would let it.
+fn is_ready_to_end(operation: &Operation) -> bool {
+    let Some(step) = operation.current() else {
+        return true;
+    };
+    is_at_last_step(operation)
+        && !step.has_open_nodes()
+        && operation.reaction_to_failures(step).is_none()
 }
 
 /// Checks that the operation may continue.
 ///
 /// # Errors
 /// `SUPERSEDED` when it has to roll back with another one of its batch.
-pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+pub(super) fn ensure_no_sibling_rolls_back(
+    state: &ClusterState,
+    operation: &Operation,
+) -> Result<(), Rejection> {
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
@@ -165,8 +191,10 @@ pub(super) fn check_may_roll_back(
     state: &ClusterState,
     operation: &Operation,
 ) -> Result<(), Rejection> {
-    let Some(other) = past_return(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted())
-    else {
+    if Mutant::BatchInHalves.is_planted() {
+        return Ok(());
+    }
+    let Some(other) = sibling_past_return(state, operation) else {
         return Ok(());
     };
     let message = format!(
@@ -183,6 +211,7 @@ pub(super) fn check_may_roll_back(
 }
 
 /// The rejection of a request id whose first use began other operations.
+// RENAME: batch_id_reused
 pub fn reused(batch: &str) -> Rejection {
     Rejection::new(
         Code::REQUEST_ID_REUSED,
@@ -196,17 +225,18 @@ pub fn reused(batch: &str) -> Rejection {
 ///
 /// # Errors
 /// When any operation was rejected.
-pub fn all_or_none(refused: &[(PluginName, Fault)]) -> Result<(), Fault> {
-    let Some((_, first)) = refused.first() else {
+// RENAME: combine_rejections
+pub fn all_or_none(rejections: &[(PluginName, Fault)]) -> Result<(), Fault> {
+    let Some((_, first)) = rejections.first() else {
         return Ok(());
     };
-    let each: Vec<_> = refused
+    let messages: Vec<_> = rejections
         .iter()
-        .map(|(plugin, why)| format!("{plugin}: {}", why.message))
+        .map(|(plugin, rejection)| format!("{plugin}: {}", rejection.message))
         .collect();
     Err(Fault::new(
         first.code.clone(),
-        format!("{}; no operation was started", each.join("; ")),
+        format!("{}; no operation was started", messages.join("; ")),
     )
     .hint(first.hint.clone()))
 }

@@ -1,4 +1,9 @@
-//! The catalogue of releases.
+//! Maintains the catalogue of releases, and checks whether a release may be registered or installed.
+//!
+//! A release is identified by the digest of its files. A version never changes its content, the plugins
+//! of a group must agree on the modules that they share, and a group may require signatures.
+
+use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
@@ -13,14 +18,17 @@ use super::model::{ClusterState, MAX_RELEASES, Release};
 ///
 /// # Errors
 /// `VERSION_CONFLICT`.
+// RENAME: ensure_same_content
 pub fn same_content(
     state: &ClusterState,
     plugin: &PluginName,
     version: &str,
     digest: &Digest,
 ) -> Result<(), Rejection> {
-    let other = |r: &&Release| r.plugin == *plugin && r.version == version && r.digest != *digest;
-    match state.releases.values().find(other) {
+    let other = state.releases.values().find(|release| {
+        release.plugin == *plugin && release.version == version && release.digest != *digest
+    });
+    match other {
         None => Ok(()),
         Some(other) => Err(Rejection::new(
             Code::VERSION_CONFLICT,
@@ -38,29 +46,36 @@ pub fn same_content(
 
 /// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules outside of the plugins' own
 /// directories, so two plugins may bring the same module only with equal content.
-pub fn conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
-    let differs = |e: &&FileEntry| {
+pub fn find_conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
+    let module = find_differing_module(one, other)
+        .or_else(|| find_module_inside(one, &other.plugin))
+        .or_else(|| find_module_inside(other, &one.plugin))?;
+    Some(&module.path)
+}
+
+fn find_differing_module<'a>(one: &'a Release, other: &Release) -> Option<&'a FileEntry> {
+    one.extras.iter().find(|module| {
         other
             .extras
             .iter()
-            .any(|t| t.path == e.path && t.sha256 != e.sha256)
-    };
-    let inside = |release: &'a Release, plugin: &PluginName| {
-        let own = format!("kong/plugins/{plugin}/");
-        release.extras.iter().find(|e| e.path.starts_with(&own))
-    };
-    let found = one.extras.iter().find(differs);
-    let found = found
-        .or_else(|| inside(one, &other.plugin))
-        .or_else(|| inside(other, &one.plugin));
-    found.map(|entry| entry.path.as_str())
+            .any(|copy| copy.path == module.path && copy.sha256 != module.sha256)
+    })
+}
+
+/// Finds a module that `release` would put into the directory of another plugin.
+fn find_module_inside<'a>(release: &'a Release, plugin: &PluginName) -> Option<&'a FileEntry> {
+    let directory = format!("kong/plugins/{plugin}/");
+    release
+        .extras
+        .iter()
+        .find(|module| module.path.starts_with(&directory))
 }
 
 /// Checks that plugins of a group bring no conflicting modules. The installed releases of the plugins in `replaced` do not count.
 ///
 /// # Errors
 /// `MODULE_CONFLICT`.
-pub fn no_conflict(
+pub fn ensure_no_conflict(
     state: &ClusterState,
     group: &GroupName,
     digest: &Digest,
@@ -77,22 +92,24 @@ pub fn no_conflict(
         .flat_map(|g| &g.plugins)
         .filter(|(name, _)| *name != plugin);
     for (other, record) in others {
-        let coming = record
-            .operation
-            .as_ref()
-            .and_then(|id| state.operations.get(id))
-            .map(|o| o.release);
-        let installed = record.release.filter(|_| !replaced.contains(other));
+        let incoming = state
+            .running_operation(record)
+            .map(|operation| operation.release);
+        let installed = if replaced.contains(other) {
+            None
+        } else {
+            record.release
+        };
 
-        for their in installed
+        for other_release in installed
             .into_iter()
-            .chain(coming)
+            .chain(incoming)
             .filter_map(|d| state.releases.get(&d))
         {
-            if let Some(path) = conflict(release, their) {
+            if let Some(path) = find_conflict(release, other_release) {
                 let message = format!(
                     "the module {path} of {plugin} conflicts with {other} {}",
-                    their.version
+                    other_release.version
                 );
                 return Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
                     "plugins that share a module change it together: install releases of {plugin} and {other} with the same \
@@ -104,16 +121,17 @@ pub fn no_conflict(
     Ok(())
 }
 
-/// Checks that one of the group's signers signed the release. `new`: a signature that is not registered yet, or an empty text.
+/// Checks that one of the group's signers signed the release. `new_signature`: a signature that is not registered yet, or an empty text.
 ///
 /// # Errors
 /// As [`signature::check`].
+// RENAME: ensure_signed
 pub fn is_signed(
     state: &ClusterState,
     group: &GroupName,
     plugin: &PluginName,
     digest: &Digest,
-    new: &str,
+    new_signature: &str,
 ) -> Result<(), Rejection> {
     let Some(keys) = state.groups.get(group).map(|g| &g.signers) else {
         return Ok(());
@@ -123,12 +141,14 @@ pub fn is_signed(
         .get(digest)
         .into_iter()
         .flat_map(|release| &release.signatures);
-    let signatures = known
-        .map(String::as_str)
-        .chain(Some(new).filter(|new| !new.is_empty()));
+    let mut signatures: Vec<_> = known.map(String::as_str).collect();
+    if !new_signature.is_empty() {
+        signatures.push(new_signature);
+    }
     signature::check(keys, signatures, plugin, digest)
 }
 
+/// Adds a release to the catalogue, or adds its signatures to the known release with the same digest.
 pub(super) fn register_release(
     state: &mut ClusterState,
     at: LogStamp,
@@ -148,9 +168,12 @@ pub(super) fn register_release(
         version: release.version.clone(),
         digest: release.digest.to_string(),
     };
-    let is_guarded = state.feature_level >= Level::THREE;
+    // Below level 3, a new signature may displace a known one. Old logs must replay that way.
+    let keeps_known_signatures = state.feature_level >= Level::THREE;
     let mut signatures = release.signatures.clone();
-    signatures.retain(|signature| !is_guarded || has_room(state, &release, signature));
+    signatures.retain(|signature| {
+        !keeps_known_signatures || has_room_for_signature(state, &release, signature)
+    });
 
     // The same bytes under another version keep the first version: a release is its content.
     let known = state.releases.entry(release.digest).or_insert(Release {
@@ -160,7 +183,7 @@ pub(super) fn register_release(
     });
     if !signatures.is_subset(&known.signatures) {
         known.signatures.extend(signatures);
-        while !is_guarded && known.signatures.len() > signature::MOST {
+        while !keeps_known_signatures && known.signatures.len() > signature::MOST {
             known.signatures.pop_first();
         }
         // They are part of the specs of nodes that have the release.
@@ -171,7 +194,7 @@ pub(super) fn register_release(
 
 /// Whether the release takes one more signature. Operators of every group can add some, so none replaces another, and there is
 /// always room for the first one of a key that a group accepts.
-fn has_room(state: &ClusterState, release: &Release, new: &str) -> bool {
+fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature: &str) -> bool {
     let Some(known) = state
         .releases
         .get(&release.digest)
@@ -179,25 +202,25 @@ fn has_room(state: &ClusterState, release: &Release, new: &str) -> bool {
     else {
         return true;
     };
-    let is_first_of = |key: &String| {
+    let is_first_by_key = |key: &String| {
         let keys = [key.clone()].into();
         let has_signed = |signatures: Vec<&str>| {
             signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
         };
-        has_signed(vec![new]) && !has_signed(known.iter().map(String::as_str).collect())
+        has_signed(vec![new_signature]) && !has_signed(known.iter().map(String::as_str).collect())
     };
     known.len() < signature::MOST
         || state
             .groups
             .values()
             .flat_map(|group| &group.signers)
-            .any(is_first_of)
+            .any(is_first_by_key)
 }
 
 /// Drops releases of `plugin` that no group has, no running operation needs and no operation ever installed
 /// successfully. So a fixed plugin can be tried again under the same version.
-pub(super) fn collect(state: &mut ClusterState, plugin: &kctl_shared::name::PluginName) {
-    let used: std::collections::BTreeSet<_> = state
+pub(super) fn drop_unused_releases(state: &mut ClusterState, plugin: &PluginName) {
+    let used: BTreeSet<_> = state
         .groups
         .values()
         .flat_map(|g| g.plugins.values().filter_map(|p| p.release))

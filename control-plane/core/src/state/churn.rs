@@ -1,7 +1,11 @@
 //! Keeps operations meaningful while ephemeral nodes come and go.
 //!
-//! A node that has gone proves nothing: the new release may have killed it. So its entries leave the open steps, a wave that
-//! becomes empty gets another node, and an install passes no barrier on the word of nodes that no longer exist.
+//! A node that has gone proves nothing: the new release may have killed it. So
+//!
+//! - its entries leave the open steps,
+//! - it counts as *vanished* if it ended unexpectedly after it was told to load the release,
+//! - a wave that becomes empty takes a node from a later wave, and
+//! - an install passes no barrier on the reports of nodes that no longer exist.
 
 use std::sync::Arc;
 
@@ -12,13 +16,16 @@ use kctl_shared::operation_id::OperationId;
 use super::command::LogStamp;
 use super::maintenance;
 use super::model::{ClusterState, Node};
-use super::operation::{
-    Excuse, NodeStep, Operation, OperationKind, Phase, Step, StepKind, Verdict,
-};
+use super::operation::{Excuse, Operation, OperationKind, Phase, StepKind, Verdict};
 pub use super::stored::churn::{Churn, Departure};
 
 /// Takes the node out of the operations of its group. Does nothing for an unknown node.
-pub(super) fn depart(state: &mut ClusterState, at: LogStamp, node: &NodeId, cause: Departure) {
+pub(super) fn record_departure(
+    state: &mut ClusterState,
+    at: LogStamp,
+    node: &NodeId,
+    cause: Departure,
+) {
     let Some(group) = state.nodes.get(node).map(|record| &record.group) else {
         return;
     };
@@ -27,34 +34,40 @@ pub(super) fn depart(state: &mut ClusterState, at: LogStamp, node: &NodeId, caus
         .values_mut()
         .filter(|o| !o.phase.has_ended() && o.group == *group)
     {
-        let wave = operation
-            .current()
-            .filter(|step| step.kind == StepKind::Enable);
-        let entry = wave
-            .and_then(|wave| wave.nodes.get(node))
-            .filter(|entry| entry.grant.is_some());
-        let is_suspect = |entry: &Arc<NodeStep>| {
-            cause != Departure::Stopped || matches!(entry.verdict, Some(Verdict::Failed(_)))
-        };
-        let has_vanished = operation.phase == Phase::Progressing && entry.is_some_and(is_suspect);
+        // Decide this first, while the step still has the node's entry.
+        let has_vanished = is_departure_suspicious(operation, node, cause);
 
-        maintenance::release(operation, at, node, |_| true);
+        maintenance::remove_from_open_steps(operation, at, node, |_| true);
         operation.interventions.excused.remove(node);
 
-        let is_named = operation
-            .steps
-            .iter()
-            .any(|step| step.nodes.contains_key(node));
+        let is_in_finished_step = operation.is_in_any_step(node);
         let churn = operation.churn.get_or_insert_default();
-        churn.departed.extend(is_named.then(|| node.clone()));
-        churn
-            .vanished
-            .extend(has_vanished.then(|| (operation.cursor, node.clone())));
+        if is_in_finished_step {
+            churn.departed.insert(node.clone());
+        }
+        if has_vanished {
+            churn.vanished.push((operation.cursor, node.clone()));
+        }
     }
 }
 
-/// Tells the operations of its group that the ephemeral node is there.
-pub(super) fn welcome(state: &mut ClusterState, node: &NodeId) {
+/// Whether the release may be why the node has gone: the current wave dispatched it, and it has failed or
+/// was not stopped on purpose.
+fn is_departure_suspicious(operation: &Operation, node: &NodeId, cause: Departure) -> bool {
+    let wave = operation
+        .current()
+        .filter(|step| step.kind == StepKind::Enable);
+    let Some(entry) = wave.and_then(|wave| wave.nodes.get(node)) else {
+        return false;
+    };
+    let has_failed = matches!(entry.verdict, Some(Verdict::Failed(_)));
+    operation.phase == Phase::Progressing
+        && entry.grant.is_some()
+        && (cause != Departure::Stopped || has_failed)
+}
+
+/// Notes in the operations of its group that an ephemeral node has arrived or returned.
+pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
     let Some(group) = state.nodes.get(node).map(|record| &record.group) else {
         return;
     };
@@ -75,7 +88,7 @@ pub(super) fn welcome(state: &mut ClusterState, node: &NodeId) {
 /// current and lose nodes in many ways.
 ///
 /// The waves of a removal stay as they are: their order protects the final scan, which needs a live node anyway.
-pub(super) fn refill(state: &mut ClusterState, at: LogStamp) {
+pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
     let plugins = state
         .groups
         .values()
@@ -91,18 +104,20 @@ pub(super) fn refill(state: &mut ClusterState, at: LogStamp) {
             .iter_mut()
             .filter(|step| step.kind == StepKind::Enable);
 
+        // Staging and the preflight are for all nodes, so they get every node that still waits for a wave.
         if current.kind != StepKind::Enable {
-            let open = waves.flat_map(|wave| {
+            let open_entries = waves.flat_map(|wave| {
                 wave.nodes
                     .iter()
                     .filter(|(_, entry)| entry.verdict.is_none())
             });
             current
                 .nodes
-                .extend(open.map(|(node, entry)| (node.clone(), entry.clone())));
+                .extend(open_entries.map(|(node, entry)| (node.clone(), entry.clone())));
             continue;
         }
 
+        // A wave takes one node away from a later wave.
         let next = waves.find_map(|wave| {
             let next = wave.open_nodes().next()?.0.clone();
             wave.nodes.remove_entry(&next)
@@ -111,7 +126,7 @@ pub(super) fn refill(state: &mut ClusterState, at: LogStamp) {
             current.nodes.insert(node, entry);
             // An approval was for the nodes that have gone.
             operation.interventions.promoted = None;
-            // The first wave has another preflight.
+            // The nodes of the first wave have another kind of preflight, so this node's spec may change.
             state.generation = at.index;
         }
     }
@@ -119,61 +134,58 @@ pub(super) fn refill(state: &mut ClusterState, at: LogStamp) {
 
 /// Whether the operation is an install among ephemeral nodes, and its current step has no node but excused ones.
 fn has_empty_step(operation: &Operation) -> bool {
-    let installs = |step: &Step| {
-        matches!(
-            step.kind,
-            StepKind::Stage | StepKind::Preflight | StepKind::Enable
-        )
+    if operation.churn.is_none() {
+        return false;
+    }
+    let Some(step) = operation.current() else {
+        return false;
     };
-    let is_empty = |step: &Step| {
-        step.entries()
-            .all(|(_, entry)| entry.verdict == Some(Verdict::Excused))
-    };
-    operation.churn.is_some()
-        && operation
-            .current()
-            .is_some_and(|step| installs(step) && is_empty(step))
+    matches!(
+        step.kind,
+        StepKind::Stage | StepKind::Preflight | StepKind::Enable
+    ) && step
+        .entries()
+        .all(|(_, entry)| entry.verdict == Some(Verdict::Excused))
         && !Mutant::EmptyWavePasses.is_planted()
 }
 
 /// Whether the current step has no node, and no node of an earlier wave is left to show that the release runs.
-pub(crate) fn lacks_nodes(state: &ClusterState, operation: &Operation) -> bool {
-    let runs_it =
-        |(node, record): (&NodeId, &Node)| is_verified(operation, StepKind::Enable, node, record);
-    has_empty_step(operation) && !state.staying_in(&operation.group).any(runs_it)
+pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
+    has_empty_step(operation)
+        && !state
+            .staying_in(&operation.group)
+            .any(|(node, record)| is_verified(operation, StepKind::Enable, node, record))
 }
 
 /// Whether the node was verified in a step of this kind since it arrived.
 fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &Node) -> bool {
-    let mut entries = operation
-        .steps
-        .iter()
-        .filter(|s| s.kind == kind)
-        .filter_map(|s| s.nodes.get(node));
-    entries
+    operation
+        .steps_of(kind)
+        .filter_map(|step| step.nodes.get(node))
         .any(|entry| entry.verdict == Some(Verdict::Verified) && entry.grant > Some(record.since))
 }
 
-/// Names the silent nodes that an operation which succeeds has not reached. It excuses those that may still serve.
+/// Records the silent nodes that a successful operation has not reached. A node that may still serve is
+/// excused, which makes the result partial. An absent one is only named.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else {
         return;
     };
-    let last = if operation.kind == OperationKind::Remove {
+    let last_step_kind = if operation.kind == OperationKind::Remove {
         StepKind::Purge
     } else {
         StepKind::Enable
     };
 
     for (node, record) in &state.nodes {
-        let Some(since) = record
-            .silent_since()
-            .filter(|_| record.group == operation.group)
-        else {
+        if record.group != operation.group {
+            continue;
+        }
+        let Some(since) = record.silent_since() else {
             continue;
         };
-        let is_missed =
-            operation.target.includes(node) && !is_verified(operation, last, node, record);
+        let is_missed = operation.target.includes(node)
+            && !is_verified(operation, last_step_kind, node, record);
         if !is_missed || Mutant::SilentNodeUnnamed.is_planted() {
             continue;
         }
@@ -203,7 +215,11 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
             .get_or_insert_default()
             .departed
             .remove(node);
-        if let Some(step) = operation.steps.iter_mut().rfind(|step| step.kind == last) {
+        if let Some(step) = operation
+            .steps
+            .iter_mut()
+            .rfind(|step| step.kind == last_step_kind)
+        {
             step.nodes.insert(node.clone(), Arc::default());
             step.excuse(node, at.proposed_at);
         }

@@ -1,4 +1,7 @@
-//! The plugin configurations that kctl manages in a group: their revisions, and the node that writes them to Kong.
+//! Applies the commands about the plugin configurations that kctl manages in a group.
+//!
+//! A person sets a *revision*, the leader assigns the *applier* that writes it to Kong, and then concludes
+//! first the writing and then the watch on traffic.
 //!
 //! The state holds no value of any configuration. A revision names an artifact, in which the whole set is sealed.
 //!
@@ -17,29 +20,29 @@ use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 
 use super::command::{Event, LogStamp, Rejection};
+use super::history::Revision;
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::rejections::{outdated, unknown_group};
 pub use super::stored::configs::{ConfigRevision, Configs, RevisionWatch, WatchOutcome};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
-const KEPT: usize = 20;
+const KEPT_REVISIONS: usize = 20;
 
 /// The plugins of the newest revision whose configurations must be left alone.
+// RENAME: suspended_plugins
 pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {
-    let plugins = group
-        .configs
-        .newest()
-        .into_iter()
-        .flat_map(|revision| &revision.plugins);
-    let at = group
-        .configs
-        .newest()
-        .map(|revision| revision.at)
-        .unwrap_or_default();
-    let is_left =
-        |plugin: &&String| is_suspended(state, group, plugin) || is_outdated(group, plugin, at);
-    plugins.filter(is_left).cloned().collect()
+    let Some(newest) = group.configs.newest() else {
+        return BTreeSet::new();
+    };
+    newest
+        .plugins
+        .iter()
+        .filter(|plugin| {
+            is_suspended(state, group, plugin) || is_outdated(group, plugin, newest.at)
+        })
+        .cloned()
+        .collect()
 }
 
 /// Whether a revision from `at` has the configurations of `plugin` from before its last removal, and the plugin was installed
@@ -52,55 +55,48 @@ pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
 
 /// When the plugin was installed again after its last removal, unless an undo did that.
 fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
-    let history = group
+    let history = history_of(group, plugin);
+    let last_removal = history.iter().rposition(Revision::is_removal)?;
+    let install = history.get(last_removal + 1)?;
+    install.undo_to.is_none().then_some(install.at)
+}
+
+fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [Revision] {
+    let entry = group
         .history
         .iter()
         .find(|(name, _)| name.as_str() == plugin);
-    let revisions = history
-        .map(|(_, revisions)| revisions.as_slice())
-        .unwrap_or_default();
-    let removal = revisions.iter().rposition(|revision| revision.is_removal());
-    let after = removal.and_then(|removal| revisions.get(removal + 1));
-    after
-        .filter(|install| install.undo_to.is_none())
-        .map(|install| install.at)
+    entry.map_or(&[], |(_, revisions)| revisions)
 }
 
 /// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
 /// or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
-    let Some((_, present)) = group
+    let Some((_, installed)) = group
         .plugins
         .iter()
         .find(|(name, _)| name.as_str() == plugin)
     else {
-        let history = group
-            .history
-            .iter()
-            .find(|(name, _)| name.as_str() == plugin);
-        return history
-            .and_then(|(_, revisions)| revisions.last())
-            .is_some_and(|last| last.is_removal());
+        return history_of(group, plugin)
+            .last()
+            .is_some_and(Revision::is_removal);
     };
-    let operation = present
-        .operation
-        .as_ref()
-        .and_then(|id| state.operations.get(id));
+    let operation = state.running_operation(installed);
     let may_be_missing =
-        present.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove);
+        installed.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove);
     may_be_missing && !group.configs.finishing.contains_key(plugin)
 }
 
 /// Whether the operation waits at its end for configurations of its plugin that kctl manages.
-pub(super) fn has_managed(state: &ClusterState, operation: &Operation) -> bool {
+pub(super) fn has_managed_configs(state: &ClusterState, operation: &Operation) -> bool {
     let Some(group) = state.groups.get(&operation.group) else {
         return false;
     };
     let plugin = operation.plugin.as_str();
-    let has_plugin = |newest: &ConfigRevision| {
-        newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
-    };
-    state.feature_level >= Level::FIVE && group.configs.newest().is_some_and(has_plugin)
+    state.feature_level >= Level::FIVE
+        && group.configs.newest().is_some_and(|newest| {
+            newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
+        })
 }
 
 /// After an operation's last step, asks for a new comparison of the plugin's configurations if they may have to change.
@@ -108,7 +104,7 @@ pub(super) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &Opera
     let Some(operation) = state.operations.get(id) else {
         return;
     };
-    if operation.current().is_some() || !has_managed(state, operation) {
+    if operation.current().is_some() || !has_managed_configs(state, operation) {
         return;
     }
     let Some(group) = state.groups.get_mut(&operation.group) else {
@@ -130,7 +126,9 @@ pub(super) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &Opera
 fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
     let rolls_back = operation.phase == Phase::RollingBack;
     match operation.kind {
+        // An aborted removal brings the configurations back.
         OperationKind::Remove => rolls_back.then_some(operation.release),
+        // Of all installs, only the successful undo of a removal does.
         OperationKind::Install if rolls_back || operation.undo_to.is_none() => None,
         OperationKind::Install => Some(group.history.get(&operation.plugin)?.last()?.release),
         // A node fits its declarative file in the same reload.
@@ -144,7 +142,8 @@ fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
     }
 }
 
-/// Call it after the plugin's history has the result of the operation.
+/// Ends the operation's wait for configurations, and remembers a reinstall. Call it after the plugin's
+/// history has the result of the operation.
 pub(super) fn end_operation(state: &mut ClusterState, operation: &Operation) {
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;
@@ -168,6 +167,8 @@ pub(super) fn end_operation(state: &mut ClusterState, operation: &Operation) {
     }
 }
 
+/// Adds a revision, which becomes what Kong should have.
+///
 /// # Errors
 /// `CONFIG_CHANGED` when `revision` does not follow the newest one; `REQUEST_ID_REUSED`.
 pub(super) fn set(
@@ -215,7 +216,7 @@ pub(super) fn set(
         applied: None,
         ..revision
     });
-    let excess = configs.revisions.len().saturating_sub(KEPT);
+    let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
     configs.revisions.drain(..excess);
 
     // A new grant keeps a report about the former revision from concluding this one.
@@ -229,6 +230,8 @@ pub(super) fn set(
     }])
 }
 
+/// Makes `node` the applier, in place of the one with the grant `replaces`.
+///
 /// # Errors
 /// `SUPERSEDED`.
 pub(super) fn assign(
@@ -238,14 +241,15 @@ pub(super) fn assign(
     node: NodeId,
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let member = state
+    let is_eligible = state
         .nodes
         .get(&node)
-        .is_some_and(|n| n.group == *group && n.facts.has_admin_api);
-    let record = state.groups.get_mut(group).filter(|_| member);
-    let Some(record) =
-        record.filter(|r| r.configs.applier.as_ref().map(|(_, grant)| *grant) == replaces)
-    else {
+        .is_some_and(|record| record.group == *group && record.facts.has_admin_api);
+    let record = state.groups.get_mut(group).filter(|record| {
+        let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
+        is_eligible && current_grant == replaces
+    });
+    let Some(record) = record else {
         let message = format!("node {node} cannot write the configurations of group {group}");
         return Err(outdated(message));
     };
@@ -257,6 +261,8 @@ pub(super) fn assign(
     }])
 }
 
+/// Records that Kong has the newest revision, except for the `refused` configurations.
+///
 /// # Errors
 /// `SUPERSEDED` when the answer is for another grant, a newer revision exists, or the comparison left out plugins that
 /// it would not leave out now.
@@ -268,17 +274,15 @@ pub(super) fn conclude(
     refused: BTreeMap<String, Failure>,
     except: &BTreeSet<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let same = state
-        .groups
-        .get(group)
-        .is_some_and(|g| suspended(state, g) == *except);
-    let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
-    let fits = |c: &&mut Configs| c.answers(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
     let superseded = || outdated(format!("group {group} waits for another answer"));
-    let configs = configs
-        .filter(fits)
-        .filter(|_| same)
-        .ok_or_else(superseded)?;
+    let record = state.groups.get(group).ok_or_else(superseded)?;
+    let is_current =
+        record.configs.is_current_grant(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
+    if !is_current || suspended(state, record) != *except {
+        return Err(superseded());
+    }
+
+    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
     let newest = configs
         .revisions
         .last_mut()
@@ -287,12 +291,11 @@ pub(super) fn conclude(
     let revision = newest.number;
     let count = refused.len();
     newest.applied = Some(refused);
-    newest
-        .watch
-        .iter_mut()
-        .for_each(|watch| watch.written_at = Some(at.proposed_at));
+    if let Some(watch) = &mut newest.watch {
+        watch.written_at = Some(at.proposed_at);
+    }
     if let Some((_, grant)) = &mut configs.applier {
-        // The leader no longer confirms the task that writes, so what others change from now on stays.
+        // A new grant revokes the task that writes, so what others change from now on stays.
         *grant = at.grant();
     }
     state.generation = at.index;
@@ -303,6 +306,9 @@ pub(super) fn conclude(
     }])
 }
 
+/// Records the outcome of the newest revision's watch. A second outcome is accepted only to say that
+/// the undo has failed.
+///
 /// # Errors
 /// `SUPERSEDED` when a newer revision exists, or the watch has its final outcome.
 pub(super) fn conclude_watch(
@@ -312,10 +318,10 @@ pub(super) fn conclude_watch(
     outcome: WatchOutcome,
 ) -> Result<Vec<Event>, Rejection> {
     let is_open = |newest: &&mut ConfigRevision| {
-        let gives_up = newest.undo_due().is_some() && outcome.undo_failure.is_some();
+        let has_undo_failed = newest.undo_due().is_some() && outcome.undo_failure.is_some();
         newest.number == revision
             && newest.applied.is_some()
-            && (newest.outcome().is_none() || gives_up)
+            && (newest.outcome().is_none() || has_undo_failed)
     };
     let newest = state
         .groups
@@ -334,6 +340,8 @@ pub(super) fn conclude_watch(
     }])
 }
 
+/// Records that `node` has restored configurations which others had changed.
+///
 /// # Errors
 /// `SUPERSEDED` when the answer is for another grant or is recorded already.
 pub(super) fn record_healed(
@@ -344,9 +352,9 @@ pub(super) fn record_healed(
     at: Timestamp,
 ) -> Result<Vec<Event>, Rejection> {
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
-    let fits =
-        |c: &&mut Configs| c.answers(answer) && c.healed.get(&node).is_none_or(|known| *known < at);
-    let Some(configs) = configs.filter(fits) else {
+    let Some(configs) = configs
+        .filter(|configs| configs.is_current_grant(answer) && !configs.is_heal_recorded(&node, at))
+    else {
         return Err(outdated(format!("group {group} waits for another answer")));
     };
     configs.healed.insert(node.clone(), at);

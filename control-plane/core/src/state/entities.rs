@@ -1,4 +1,5 @@
-//! Plugin entities: which node works on them, which ids may be deleted, and when all have been re-created.
+//! Applies the commands about a plugin's *entities*, its configurations in Kong, during a removal or its
+//! reversal: which node (the *applier*) works on them, which may be deleted, and when all are re-created.
 //!
 //! An entity may be deleted only after its id is recorded. It is recorded only after a majority of members stores the
 //! whole entity; the record has its digest.
@@ -13,13 +14,14 @@ use kctl_shared::spec::{Failure, Grant};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, SealingKey};
-use super::operation::{Applier, Operation, Phase, Step, StepKind, StepPhase};
-use super::progress::{at_step, edit, pass};
+use super::operation::{Applier, Operation, Phase, StepKind, StepPhase};
+use super::progress::{operation_at_step, operation_mut, pass_barrier};
 use super::rejections::outdated;
 
 /// Most entities that one operation may record; more than this needs a person's attention.
 const MAX_ENTITIES: usize = 100_000;
 
+/// Makes `node` the applier, in place of the one with the grant `replaces`.
 pub(super) fn assign_applier(
     state: &mut ClusterState,
     at: LogStamp,
@@ -29,25 +31,25 @@ pub(super) fn assign_applier(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
     // The leader may have decided before it learned that the former applier works again.
-    let fits = operation.entity_work().is_some()
+    let is_valid = operation.entity_work().is_some()
         && operation.applier.as_ref().map(|a| a.grant) == replaces
         && !operation.phase.has_ended()
         && state
             .nodes
             .get(&node)
             .is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
-    if !fits {
+    if !is_valid {
         return Err(outdated(format!(
             "node {node} cannot work on entities for operation {id}"
         )));
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
-        let former = operation.applier.take();
-        let mut replaced = former.map_or_else(BTreeMap::new, |a| {
-            let last = (a.node, at.grant());
-            a.replaced.into_iter().chain([last]).collect()
-        });
+        let mut replaced = BTreeMap::new();
+        if let Some(former) = operation.applier.take() {
+            replaced = former.replaced;
+            replaced.insert(former.node, at.grant());
+        }
         replaced.remove(&node);
         // An ephemeral node that is forgotten has no lease any more.
         replaced.retain(|former, _| operation.churn.is_none() || state.nodes.contains_key(former));
@@ -56,7 +58,7 @@ pub(super) fn assign_applier(
             grant: at.grant(),
             replaced,
         });
-        hand_on(operation, at);
+        renew_applier_grant(operation, at);
     }
 
     state.generation = at.index;
@@ -67,13 +69,15 @@ pub(super) fn assign_applier(
 }
 
 /// Gives the applier a new grant, because its task has changed. Reports about the former task prove nothing any more.
-pub(super) fn hand_on(operation: &mut Operation, at: LogStamp) {
+pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
     let Some(applier) = &mut operation.applier else {
         return;
     };
     applier.grant = at.grant();
-    let own = |step: &&mut Step| matches!(step.kind, StepKind::Detach | StepKind::Attach);
-    if let Some(step) = operation.steps.get_mut(operation.cursor).filter(own) {
+    // These steps dispatch no nodes, so they begin when the applier gets its task.
+    if let Some(step) = operation.steps.get_mut(operation.cursor)
+        && matches!(step.kind, StepKind::Detach | StepKind::Attach)
+    {
         step.phase = StepPhase::Running;
         step.started_at.get_or_insert(at.proposed_at);
     }
@@ -81,15 +85,22 @@ pub(super) fn hand_on(operation: &mut Operation, at: LogStamp) {
 
 /// Requests a new scan if the last node of step `step` has dropped the plugin; returns whether it did. An earlier scan
 /// may have missed entities that were created until then, so only a scan under a new grant counts.
-pub(super) fn scan_anew(operation: &mut Operation, at: LogStamp, step: usize) -> bool {
-    let over = |s: &Step| s.kind == StepKind::Disable && s.open_nodes().next().is_none();
-    let last = operation.steps.get(step).is_some_and(over);
-    if last {
-        hand_on(operation, at);
+pub(super) fn request_scan_if_wave_complete(
+    operation: &mut Operation,
+    at: LogStamp,
+    step: usize,
+) -> bool {
+    let is_wave_complete = operation
+        .steps
+        .get(step)
+        .is_some_and(|wave| wave.kind == StepKind::Disable && !wave.has_open_nodes());
+    if is_wave_complete {
+        renew_applier_grant(operation, at);
     }
-    last
+    is_wave_complete
 }
 
+/// Allows the applier to delete `entities`, whose copies are in the artifact `saved`.
 pub(super) fn record(
     state: &mut ClusterState,
     at: LogStamp,
@@ -98,7 +109,7 @@ pub(super) fn record(
     entities: BTreeMap<String, String>,
     saved: Option<Digest>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, step)?;
+    let operation = operation_at_step(state, id, step)?;
     if operation.phase == Phase::Paused {
         return Err(outdated(format!("operation {id} is paused")));
     }
@@ -120,13 +131,13 @@ pub(super) fn record(
     }
 
     let count = entities.len();
-    let operation = edit(state, id)?;
+    let operation = operation_mut(state, id)?;
     if !operation.entities.is_empty() {
         operation.rerecorded += 1;
     }
     operation.entities.extend(entities);
     operation.saved.push(saved);
-    hand_on(operation, at);
+    renew_applier_grant(operation, at);
     state.generation = at.index;
     Ok(vec![Event::EntitiesRecorded {
         operation: id.to_owned(),
@@ -134,6 +145,7 @@ pub(super) fn record(
     }])
 }
 
+/// Ends the attach step: all recorded entities exist again, except those that Kong `refused`.
 pub(super) fn conclude_attach(
     state: &mut ClusterState,
     at: LogStamp,
@@ -142,18 +154,18 @@ pub(super) fn conclude_attach(
     refused: BTreeMap<String, Failure>,
     summary: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, from)?;
-    let fits = operation.phase != Phase::Paused
+    let operation = operation_at_step(state, id, from)?;
+    let is_valid = operation.phase != Phase::Paused
         && operation.steps[from].kind == StepKind::Attach
         && operation.applier.is_some()
         && refused.keys().all(|id| operation.entities.contains_key(id));
-    if !fits {
+    if !is_valid {
         return Err(outdated(format!("operation {id} is not at an attach step")));
     }
     let count = refused.len();
-    let operation = edit(state, id)?;
+    let operation = operation_mut(state, id)?;
     operation.refused = refused;
-    pass(operation, at, from, summary);
+    pass_barrier(operation, at, from, summary);
     super::configs::begin_finishing(state, at, id);
     state.generation = at.index;
     Ok(vec![Event::EntitiesAttached {
@@ -162,6 +174,7 @@ pub(super) fn conclude_attach(
     }])
 }
 
+/// Stores the key that seals saved entities, unless the cluster has one.
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
         return Err(outdated("the cluster already has a key for saved entities"));

@@ -1,7 +1,8 @@
-//! Ephemeral nodes: containers and autoscaled machines, which come and go without a person.
+//! Applies the arrival, silence and departure of *ephemeral* nodes: containers and autoscaled machines,
+//! which come and go without a person.
 //!
 //! A node that arrives gets a new record, which replaces any earlier record of its name. If it has plugins that the group
-//! lacks, they become leftovers.
+//! lacks, they become *leftovers*, which its agent has to remove.
 //!
 //! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the state: operations name it
 //! as excused, and the plugins that they remove become its leftovers. To take part again, it has to arrive again.
@@ -32,7 +33,7 @@ pub(super) fn change(
     node: NodeId,
     change: EphemeralChange,
 ) -> Result<Vec<Event>, Rejection> {
-    let done = Event::NodeChanged {
+    let event = Event::NodeChanged {
         node: node.clone(),
         verb: change.verb().into(),
     };
@@ -47,7 +48,7 @@ pub(super) fn change(
         }
         EphemeralChange::Excuse { start, is_absent } => {
             check_start(state, &node, &start)?;
-            churn::depart(state, at, &node, Departure::Silent);
+            churn::record_departure(state, at, &node, Departure::Silent);
             if let Some(ephemeral) = state
                 .nodes
                 .get_mut(&node)
@@ -59,16 +60,16 @@ pub(super) fn change(
         }
         EphemeralChange::Forget { start, cause } => {
             check_start(state, &node, &start)?;
-            churn::depart(state, at, &node, cause);
-            // The decision of a person holds also if the node returns.
+            churn::record_departure(state, at, &node, cause);
+            // A person has decommissioned this node. That must hold even if it returns, so it leaves a tombstone.
             if state
                 .nodes
                 .get(&node)
                 .is_some_and(|record| record.leaving.is_some())
             {
-                maintenance::remove(state, at, &node);
+                maintenance::remove_with_tombstone(state, at, &node);
             } else {
-                maintenance::erase(state, &node);
+                maintenance::erase_record(state, &node);
                 state.approved.remove(&node);
                 for group in state.groups.values_mut() {
                     group.configs.healed.remove(&node);
@@ -78,7 +79,7 @@ pub(super) fn change(
     }
 
     state.generation = at.index;
-    Ok(vec![done])
+    Ok(vec![event])
 }
 
 /// Rejects a decision about a node whose agent has started again since, or was replaced.
@@ -87,8 +88,11 @@ fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Resul
         .nodes
         .get(node)
         .filter(|known| known.ephemeral.is_some());
-    let is_same = known.map(|known| known.nonce == start.nonce && known.boot <= start.boot);
-    if is_same.is_some_and(|is_same| is_same || Mutant::StaleGoodbyeCounts.is_planted()) {
+    let is_registered = known.is_some_and(|known| {
+        let is_latest_start = known.nonce == start.nonce && known.boot <= start.boot;
+        is_latest_start || Mutant::StaleGoodbyeCounts.is_planted()
+    });
+    if is_registered {
         return Ok(());
     }
     Err(outdated(format!(
@@ -106,13 +110,14 @@ fn check_arrival(
         let message = format!("another agent was accepted as node {node} in the meantime");
         return Err(outdated(message));
     }
-    registration::check_not_gone(state, node, &agent.start.nonce)?;
+    registration::ensure_not_decommissioned(state, node, &agent.start.nonce)?;
 
     let Some(known) = state.nodes.get(node) else {
         return Ok(());
     };
+    // An ephemeral node never takes the name of a permanent one.
     if known.ephemeral.is_none() && known.nonce != agent.start.nonce {
-        return Err(registration::in_use(node));
+        return Err(registration::node_id_in_use(node));
     }
     registration::check_group(node, known, &agent.group)
 }
@@ -130,8 +135,9 @@ fn arrive(
         forget_after_ms,
         plugins,
     } = agent;
-    churn::depart(state, at, node, Departure::Replaced);
-    let former = maintenance::erase(state, node).filter(|former| former.nonce == start.nonce);
+    churn::record_departure(state, at, node, Departure::Replaced);
+    let former =
+        maintenance::erase_record(state, node).filter(|former| former.nonce == start.nonce);
 
     let mut record =
         registration::new_node(state, at, group.clone(), start.nonce, start.boot, facts);
@@ -140,15 +146,17 @@ fn arrive(
         silent_since: None,
         is_absent: false,
     });
+    // The same installation keeps what people have decided about it.
     if let Some(former) = former {
-        (record.hold, record.leaving) = (former.hold, former.leaving);
+        record.hold = former.hold;
+        record.leaving = former.leaving;
     }
     state.nodes.insert(node.clone(), record);
-    churn::welcome(state, node);
+    churn::record_arrival(state, node);
     registration::join(state, node, &group);
 
     if !Mutant::ReturnerKeepsRemoved.is_planted() {
-        for plugin in strays(state, node, &group, &plugins) {
+        for plugin in find_unwanted_plugins(state, node, &group, &plugins) {
             let leftovers = &mut state.groups.entry(group.clone()).or_default().leftovers;
             leftovers
                 .entry(plugin)
@@ -159,39 +167,45 @@ fn arrive(
 }
 
 /// Those of the node's `plugins` that the group does not want there, and that nothing would remove.
-pub(crate) fn strays(
+pub(crate) fn find_unwanted_plugins(
     state: &ClusterState,
     node: &NodeId,
     group: &GroupName,
     plugins: &BTreeSet<PluginName>,
 ) -> Vec<PluginName> {
     let spec = node_spec(state, node);
-    // A removal that names the node takes the plugin away in the right order.
-    let is_being_removed = |plugin: &PluginName| {
-        let removal = state
-            .operation_on(group, plugin)
-            .filter(|o| o.kind == OperationKind::Remove);
-        removal.is_some_and(|o| {
-            o.steps
-                .iter()
-                .any(|step| !step.is_over() && step.nodes.contains_key(node))
-        })
-    };
     plugins
         .iter()
-        .filter(|plugin| !spec.plugins.contains_key(*plugin) && !is_being_removed(plugin))
+        .filter(|plugin| {
+            !spec.plugins.contains_key(*plugin) && !is_being_removed(state, node, group, plugin)
+        })
         .cloned()
         .collect()
 }
 
+/// Whether a running removal will take the plugin off this node, which it does in the right order.
+fn is_being_removed(
+    state: &ClusterState,
+    node: &NodeId,
+    group: &GroupName,
+    plugin: &PluginName,
+) -> bool {
+    state.operation_on(group, plugin).is_some_and(|operation| {
+        operation.kind == OperationKind::Remove
+            && operation
+                .open_steps()
+                .any(|step| step.nodes.contains_key(node))
+    })
+}
+
 /// An excerpt of the state in which the agent is registered, to compute the plugins of a node that cannot register or does not
 /// want to.
-pub(crate) fn as_if_arrived(
+pub(crate) fn simulate_arrival(
     state: &ClusterState,
     node: &NodeId,
     agent: EphemeralAgent,
 ) -> ClusterState {
-    let mut copy = excerpt(state, node, &agent.group);
+    let mut copy = copy_excerpt(state, node, &agent.group);
     let at = LogStamp {
         index: state.generation,
         offset: 0,
@@ -202,8 +216,8 @@ pub(crate) fn as_if_arrived(
 }
 
 /// Copies what the arrival of `node` and its plugins depend on: the group, its running operations and their releases.
-fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterState {
-    fn pick<'a, K: Ord + Clone + 'a, V: Clone>(
+fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterState {
+    fn copy_entries<'a, K: Ord + Clone + 'a, V: Clone>(
         from: &BTreeMap<K, V>,
         keys: impl IntoIterator<Item = &'a K>,
     ) -> BTreeMap<K, V> {
@@ -212,9 +226,9 @@ fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterSta
             .collect()
     }
 
-    let groups = pick(&state.groups, [group]);
+    let groups = copy_entries(&state.groups, [group]);
     let plugins = || groups.values().flat_map(|group| group.plugins.values());
-    let operations = pick(
+    let operations = copy_entries(
         &state.operations,
         plugins().filter_map(|plugin| plugin.operation.as_ref()),
     );
@@ -223,14 +237,14 @@ fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterSta
     let changing = operations
         .values()
         .flat_map(|o| o.previous.iter().chain([&o.release]));
-    let releases = pick(&state.releases, installed.chain(changing));
+    let releases = copy_entries(&state.releases, installed.chain(changing));
 
     // The node's place in a removal depends on which other nodes have an Admin API.
     let steps = operations
         .values()
         .flat_map(|o| &o.steps)
         .filter(|step| step.kind == StepKind::Disable);
-    let nodes = pick(
+    let nodes = copy_entries(
         &state.nodes,
         steps.flat_map(|step| step.nodes.keys()).chain([node]),
     );
@@ -240,7 +254,7 @@ fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterSta
         generation: state.generation,
         clock: state.clock,
         feature_level: state.feature_level,
-        approved: pick(&state.approved, [node]),
+        approved: copy_entries(&state.approved, [node]),
         groups,
         operations,
         releases,

@@ -1,12 +1,15 @@
-//! The final scan (F2 in ARCHITECTURE.md): nodes without an Admin API drop a plugin, and files are deleted, only after
-//! a scan found no reference to the plugin.
+//! Says which barriers of a removal need a fresh scan of Kong's plugin configurations (*entities*).
+//!
+//! People can create an entity through any Admin API that still has the plugin. So a scan must have found
+//! none at two points: before nodes without an Admin API drop the plugin (the *Admin API fence*), and
+//! before files are deleted (the *unload barrier*).
 //!
 //! The leader decides on reported scans. `apply` checks the decision again, because the state may have changed since.
 
 use kctl_shared::spec::Grant;
 
 use super::command::Rejection;
-use super::model::{ClusterState, has_admin_api};
+use super::model::{ClusterState, has_node_with_admin_api};
 use super::operation::{Operation, StepKind};
 use super::rejections::outdated;
 
@@ -15,21 +18,20 @@ use super::rejections::outdated;
 ///
 /// While a node with an Admin API still has the plugin, new entities may appear. Nodes can gain or lose an Admin API at
 /// any time, so every step whose nodes have none needs a scan before it, not only the first one.
-pub fn grant(state: &ClusterState, operation: &Operation, from: usize) -> Option<Grant> {
+pub fn required_scan(state: &ClusterState, operation: &Operation, from: usize) -> Option<Grant> {
     let next = operation.steps.get(from + 1)?;
-    let admin = |node| has_admin_api(&state.nodes, node);
-    let asks = operation.steps[from].kind == StepKind::Disable
-        && (next.kind == StepKind::Purge || !next.nodes.keys().any(admin));
-    let applier = || {
-        operation
-            .applier
-            .as_ref()
-            .map(|a| a.grant)
-            .unwrap_or_default()
-    };
-    asks.then(applier)
+    if operation.steps[from].kind != StepKind::Disable {
+        return None;
+    }
+    if next.kind != StepKind::Purge && has_node_with_admin_api(&state.nodes, next) {
+        return None;
+    }
+    let applier_grant = operation.applier.as_ref().map(|applier| applier.grant);
+    Some(applier_grant.unwrap_or_default())
 }
 
+/// Checks that the leader based its decision on the required scan.
+///
 /// # Errors
 /// `SUPERSEDED` when the leader decided without the scan that the barrier needs now.
 pub(super) fn check(
@@ -38,10 +40,11 @@ pub(super) fn check(
     from: usize,
     scanned: Option<Grant>,
 ) -> Result<(), Rejection> {
-    let Some((asked, scanned)) = grant(state, operation, from).zip(scanned) else {
+    // Commands in older logs name no scan.
+    let Some(scanned) = scanned else {
         return Ok(());
     };
-    if asked == scanned {
+    if required_scan(state, operation, from).is_none_or(|required| required == scanned) {
         return Ok(());
     }
     let message = format!(

@@ -8,53 +8,77 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::plural;
 
-use super::model::{ClusterState, Node};
+use super::model::ClusterState;
 
+/// Checks the group before an operation starts in it.
+///
 /// # Errors
 /// - `WRONG_GROUPING` when nodes of the group use different databases, or when another group uses the same one without
 ///   being declared to share it
 /// - `UNEXPECTED_NODES` when the group has more or fewer nodes than declared
 pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
-    let wrong = |message: String| Fault::new(Code::WRONG_GROUPING, message);
-    let known = |n: &Node| !n.facts.datastore.is_empty();
-    let mut stores = state.nodes_of(group).filter(|(_, n)| known(n));
-    let record = state.groups.get(group);
+    check_database(state, group)?;
+    check_node_count(state, group)
+}
 
-    // Check the database within the group first, so that one node can stand for it against other groups.
-    if let Some((first, node)) = stores.next() {
-        let same = |n: &Node| n.facts.datastore == node.facts.datastore;
-        if let Some((other, _)) = stores.find(|(_, n)| !same(n)) {
-            let message =
-                format!("nodes {first} and {other} of group {group} use different databases");
-            return Err(wrong(message).hint("put nodes that share a database in one group"));
-        }
-        let shares = record.is_some_and(|g| g.shares_database);
-        let mut others = state
-            .nodes
-            .iter()
-            .filter(|(_, n)| !shares && &n.group != group);
-        if let Some((other, there)) = others.find(|(_, n)| same(n)) {
-            let message = format!(
-                "node {first} of group {group} and node {other} of group {} use the same database, so both get the same \
-                 configuration",
-                there.group
-            );
-            return Err(wrong(message).hint(format!(
-                "put them in one group; if they share it on purpose: kctl group set {group} --shared-database"
-            )));
-        }
+fn check_database(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
+    let mut database_nodes = state
+        .nodes_of(group)
+        .filter(|(_, node)| !node.facts.datastore.is_empty());
+    let Some((first, first_record)) = database_nodes.next() else {
+        return Ok(());
+    };
+    let datastore = &first_record.facts.datastore;
+
+    // Check within the group first, so that one node can stand for it against other groups.
+    if let Some((other, _)) = database_nodes.find(|(_, node)| node.facts.datastore != *datastore) {
+        let message = format!("nodes {first} and {other} of group {group} use different databases");
+        return Err(Fault::new(Code::WRONG_GROUPING, message)
+            .hint("put nodes that share a database in one group"));
     }
 
-    let present = state.staying_in(group).count();
-    match record.and_then(|g| g.expected_nodes) {
-        Some(expected) if present != expected as usize => {
-            let nodes = plural::count(present, "node");
-            let are = plural::verb(expected, "are");
-            let message = format!("group {group} has {nodes}, but {expected} {are} expected");
-            Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(format!(
-                "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {present}"
-            )))
-        }
-        _ => Ok(()),
+    if state
+        .groups
+        .get(group)
+        .is_some_and(|record| record.shares_database)
+    {
+        return Ok(());
     }
+    let outsider = state
+        .nodes
+        .iter()
+        .find(|(_, node)| node.group != *group && node.facts.datastore == *datastore);
+    let Some((other, other_record)) = outsider else {
+        return Ok(());
+    };
+    let message = format!(
+        "node {first} of group {group} and node {other} of group {} use the same database, so both get the same \
+         configuration",
+        other_record.group
+    );
+    let hint = format!(
+        "put them in one group; if they share it on purpose: kctl group set {group} --shared-database"
+    );
+    Err(Fault::new(Code::WRONG_GROUPING, message).hint(hint))
+}
+
+fn check_node_count(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
+    let Some(expected) = state
+        .groups
+        .get(group)
+        .and_then(|record| record.expected_nodes)
+    else {
+        return Ok(());
+    };
+    let actual = state.staying_in(group).count();
+    if actual == expected as usize {
+        return Ok(());
+    }
+    let nodes = plural::count(actual, "node");
+    let are = plural::verb(expected, "are");
+    let message = format!("group {group} has {nodes}, but {expected} {are} expected");
+    let hint = format!(
+        "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {actual}"
+    );
+    Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(hint))
 }

@@ -1,7 +1,8 @@
 //! The history of plugins in a group: one revision for each successful operation, so that it can be undone.
 //!
-//! Undo is an install that the leader expands from a revision, followed by *attach* if the newest removal saved
-//! entities. Pins and downgrades are checked when an operation starts, not when it rolls back.
+//! An undo is an install that the leader expands from a revision. If it undoes a removal, a last step
+//! (*attach*) re-creates the plugin configurations (*entities*) that the removal saved and deleted. Pins and
+//! downgrades are checked when an operation starts, not when it rolls back.
 
 use kctl_shared::name::PluginName;
 
@@ -26,8 +27,8 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
         former.saved.clear();
     }
 
-    let removes = operation.kind == OperationKind::Remove;
-    let (entities, saved) = if removes {
+    let is_removal = operation.kind == OperationKind::Remove;
+    let (entities, saved) = if is_removal {
         (operation.entities.clone(), operation.saved.clone())
     } else {
         Default::default()
@@ -48,17 +49,21 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
         saved,
     });
 
-    // Trim the history. Only a plugin that the group no longer has can lose all its revisions.
     if revisions.len() > KEPT_REVISIONS {
         revisions.remove(0);
     }
+    forget_oldest_histories(group);
+}
+
+/// Enforces [`KEPT_HISTORIES`]. Only a plugin that the group no longer has can lose its history.
+fn forget_oldest_histories(group: &mut Group) {
     while group.history.len() > KEPT_HISTORIES {
-        let gone = group
+        let removed_plugins = group
             .history
             .iter()
             .filter(|(name, _)| !group.plugins.contains_key(*name));
-        let oldest =
-            gone.min_by_key(|(name, revisions)| (revisions.last().map(|r| r.at), (*name).clone()));
+        let oldest = removed_plugins
+            .min_by_key(|(name, revisions)| (revisions.last().map(|r| r.at), (*name).clone()));
         let Some(oldest) = oldest.map(|(name, _)| name.clone()) else {
             break;
         };
@@ -67,6 +72,7 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
 }
 
 /// The newest revision, if it is a removal that deleted entities.
+// RENAME: last_removal_with_entities
 pub fn taken_away<'a>(group: &'a Group, plugin: &PluginName) -> Option<&'a Revision> {
     group
         .history

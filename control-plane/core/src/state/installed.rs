@@ -1,5 +1,7 @@
-//! A release together with the way it gets onto nodes. Operations, plugins and revisions store these three values as
-//! fields of their own; [`InstalledRelease`] is the one form in which the code passes them on.
+//! Defines [`InstalledRelease`]: a release together with the way it gets onto nodes.
+//!
+//! Operations, plugins and revisions each store its three values as separate fields. The accessors here
+//! let the rest of the code pass them on as one value.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
@@ -40,6 +42,7 @@ impl Revision {
 
 impl Operation {
     /// What the operation installs or removes.
+    // RENAME: subject_release
     pub fn subject(&self) -> InstalledRelease<'_> {
         InstalledRelease {
             release: self.release,
@@ -49,6 +52,7 @@ impl Operation {
     }
 
     /// What nodes had before the operation.
+    // RENAME: former_release
     pub fn before(&self) -> Option<InstalledRelease<'_>> {
         match self.kind {
             OperationKind::Remove => Some(self.subject()),

@@ -1,4 +1,5 @@
-//! Saves memory: a decoded state has a copy of each name at every place, and here equal names become one.
+//! Saves memory by interning. A decoded state or command has its own copy of a name wherever the name
+//! occurs. These functions make all occurrences share one allocation.
 //!
 //! Only the use of memory changes; equal states stay equal.
 
@@ -10,19 +11,20 @@ use super::lifecycle;
 use super::model::{ClusterState, Node, Target};
 use super::operation::Step;
 
-/// Makes `steps` share node names with `nodes`, and equal entries with each other.
-pub(super) fn steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {
+/// Makes `intern_steps` share node names with `nodes`, and equal entries with each other.
+pub(super) fn intern_steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {
     steps.iter_mut().for_each(|step| step.share(nodes));
 }
 
-pub(super) fn target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target) {
-    if let Target::Nodes(named) = target {
+/// Makes `intern_target` share node names with `nodes`.
+pub(super) fn intern_target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target) {
+    if let Target::Nodes(target_nodes) = target {
         let known = |node: NodeId| {
             nodes
                 .get_key_value(&node)
                 .map_or(node, |(known, _)| known.clone())
         };
-        *named = std::mem::take(named)
+        *target_nodes = std::mem::take(target_nodes)
             .into_iter()
             .map(known)
             .collect::<BTreeSet<_>>();
@@ -32,7 +34,7 @@ pub(super) fn target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target) {
 impl ClusterState {
     /// Makes a decoded state as small as the one that was encoded. This also holds if the member that encoded it kept
     /// the details of more operations.
-    pub(super) fn settle_in(&mut self) {
+    pub(super) fn compact(&mut self) {
         let Self {
             nodes,
             groups,
@@ -46,19 +48,16 @@ impl ClusterState {
             }
         }
         for operation in operations.values_mut() {
-            steps(nodes, &mut operation.steps);
-            target(nodes, &mut operation.target);
+            intern_steps(nodes, &mut operation.steps);
+            intern_target(nodes, &mut operation.target);
         }
         for group in groups.values_mut() {
-            group
-                .plugins
-                .values_mut()
-                .for_each(|plugin| target(nodes, &mut plugin.target));
-            group
-                .history
-                .values_mut()
-                .flatten()
-                .for_each(|revision| target(nodes, &mut revision.target));
+            for plugin in group.plugins.values_mut() {
+                intern_target(nodes, &mut plugin.target);
+            }
+            for revision in group.history.values_mut().flatten() {
+                intern_target(nodes, &mut revision.target);
+            }
         }
         audit.share();
         lifecycle::forget_details(self);

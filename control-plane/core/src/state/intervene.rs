@@ -14,7 +14,7 @@ use kctl_shared::level::Level;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Purpose;
 
-pub(super) use abort::roll_back;
+pub(super) use abort::{RollbackCause, roll_back};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};
@@ -22,19 +22,20 @@ use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase,
     RequestKey,
 };
-use super::progress::{at_step, edit};
+use super::progress::{operation_at_step, operation_mut};
 use super::rejections::{id_reused, outdated};
 
+/// Applies a person's intervention, and notes it in the operation.
 pub(super) fn intervene(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
     request: RequestKey,
     reason: String,
-    what: Intervention,
+    intervention: Intervention,
 ) -> Result<Vec<Event>, Rejection> {
-    let verb = what.as_str().to_owned();
-    let done = Event::Intervened {
+    let verb = intervention.as_str().to_owned();
+    let event = Event::Intervened {
         operation: id.to_owned(),
         verb: verb.clone(),
     };
@@ -42,7 +43,7 @@ pub(super) fn intervene(
     // Recognize a retry first: its own first try may have ended the operation.
     if let Some(record) = state.requests.get(&request.id) {
         return if record.body == request.body && record.operation == *id {
-            Ok(vec![done])
+            Ok(vec![event])
         } else {
             Err(id_reused(&request.id))
         };
@@ -51,9 +52,13 @@ pub(super) fn intervene(
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(see_status(id, Code::OPERATION_ENDED, message));
+        return Err(rejection_with_status_hint(
+            id,
+            Code::OPERATION_ENDED,
+            message,
+        ));
     }
-    if !has_room_for(state, operation, &what) {
+    if !has_room_for(state, operation, &intervention) {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
         return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message)
             .hint(format!("kctl operation abort {id}")));
@@ -62,11 +67,11 @@ pub(super) fn intervene(
     let note = InterventionNote {
         at: at.proposed_at,
         verb,
-        node: what.node().cloned(),
+        node: intervention.node().cloned(),
         reason: reason.clone(),
     };
-    let mut events = vec![done];
-    match what {
+    let mut events = vec![event];
+    match intervention {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
         Intervention::Resume => pace::resume(state, id)?,
         Intervention::Promote { step } => pace::promote(state, id, step)?,
@@ -75,6 +80,7 @@ pub(super) fn intervene(
         Intervention::Abort { from, steps } => {
             events.extend(abort::abort(state, at, id, from, reason, steps)?)
         }
+        // The rollback is under way already, so only the request is recorded.
         Intervention::Undo => {}
     }
 
@@ -92,43 +98,44 @@ pub(super) fn intervene(
     Ok(events)
 }
 
-/// Whether the operation may get one more note. The limit does not hold up a rescue, whose notes are limited anyway: one for
-/// the abort, and one for each node.
+/// Whether the operation may get one more note. The limit never blocks an abort, or an excuse during a
+/// rescue. Their notes are limited anyway: one for the abort, and one for each node.
 pub(crate) fn has_room_for(
     state: &ClusterState,
     operation: &Operation,
-    what: &Intervention,
+    intervention: &Intervention,
 ) -> bool {
-    let rescues = match what {
+    let is_rescue = match intervention {
         Intervention::Abort { .. } => true,
         Intervention::Excuse { .. } => operation.purpose() == Purpose::Rescue,
         _ => false,
     };
     operation.interventions.notes.len() < MAX_NOTES
-        || (rescues && state.feature_level >= Level::FIVE)
+        || (is_rescue && state.feature_level >= Level::FIVE)
 }
 
 /// Pauses the operation because its policy says so.
-pub(super) fn hold(
+pub(super) fn pause_by_policy(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
     from: usize,
     cause: PauseCause,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, from)?;
-    let fits = operation.phase == Phase::Progressing
+    let operation = operation_at_step(state, id, from)?;
+    let is_justified = operation.phase == Phase::Progressing
         && match &cause {
             PauseCause::Wave(_) | PauseCause::Step(_) => {
-                operation.asks_after(from).as_ref() == Some(&cause)
+                operation.required_approval(from).as_ref() == Some(&cause)
             }
             PauseCause::Failure(_) => true,
             PauseCause::Person { .. } => false,
         };
-    if !fits {
+    if !is_justified {
         return Err(outdated(format!("operation {id} has no reason to pause")));
     }
     let reason = match &cause {
+        // `rollout::traffic::wave::was_paused_for` parses this format.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
         PauseCause::Wave(wave) => format!("after wave {wave}"),
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),
@@ -140,14 +147,11 @@ pub(super) fn hold(
         node: None,
         reason,
     };
-    let operation = edit(state, id)?;
-    put_on_hold(operation, at, cause);
+    let operation = operation_mut(state, id)?;
+    mark_paused(operation, at, cause);
     operation.interventions.notes.push(note);
     // A person who lets it continue accepts the nodes that have vanished so far.
-    operation
-        .churn
-        .iter_mut()
-        .for_each(|churn| churn.vanished.clear());
+    forget_vanished_nodes(operation);
     Ok(vec![Event::Held {
         operation: id.to_owned(),
         step: from,
@@ -155,11 +159,11 @@ pub(super) fn hold(
 }
 
 /// A rejection that the operation's status explains.
-fn see_status(id: &OperationId, code: Code, message: String) -> Rejection {
+fn rejection_with_status_hint(id: &OperationId, code: Code, message: String) -> Rejection {
     Rejection::new(code, message).hint(format!("kctl operation status {id}"))
 }
 
-fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
+fn mark_paused(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
     operation.phase = Phase::Paused;
     operation.interventions.hold = Some(OperationPause {
         cause,
@@ -168,17 +172,20 @@ fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
 }
 
 /// Lets a paused operation continue, whatever the cause was.
-fn release(operation: &mut Operation) {
+fn unpause(operation: &mut Operation) {
     operation.phase = Phase::Progressing;
     operation.interventions.hold = None;
     // The person has seen which nodes vanished. They must not stop the operation again.
-    operation
-        .churn
-        .iter_mut()
-        .for_each(|churn| churn.vanished.clear());
+    forget_vanished_nodes(operation);
 }
 
-fn rolling_back(operation: &Operation) -> Result<(), Rejection> {
+fn forget_vanished_nodes(operation: &mut Operation) {
+    if let Some(churn) = &mut operation.churn {
+        churn.vanished.clear();
+    }
+}
+
+fn ensure_not_rolling_back(operation: &Operation) -> Result<(), Rejection> {
     if operation.phase == Phase::RollingBack {
         let message = format!("operation {} is already rolling back", operation.id);
         return Err(Rejection::new(Code::OPERATION_ROLLING_BACK, message)

@@ -10,35 +10,16 @@ use crate::desired::node_spec;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Short name of the invariant.
+    // RENAME: invariant
     pub law: &'static str,
     pub detail: String,
 }
 
 /// All invariants that `state` violates.
 pub fn check(state: &ClusterState) -> Vec<Violation> {
-    let mut found = Vec::new();
-    let mut fail = |law, detail: String| found.push(Violation { law, detail });
-    for (group, record) in &state.groups {
-        for (name, plugin) in &record.plugins {
-            match plugin.operation.as_ref().map(|id| state.operations.get(id)) {
-                None if plugin.release.is_none() => {
-                    fail("nothing-at-rest-without-release", format!("{group}/{name}"))
-                }
-                Some(Some(o)) if !o.phase.has_ended() && &o.plugin == name && &o.group == group => {
-                }
-                None => {}
-                Some(_) => fail(
-                    "lock-iff-live",
-                    format!("{group}/{name}: {:?}", plugin.operation),
-                ),
-            }
-            if let Some(digest) = plugin.release
-                && !state.releases.contains_key(&digest)
-            {
-                fail("release-in-catalogue", format!("{group}/{name}: {digest}"));
-            }
-        }
-    }
+    let mut violations = Vec::new();
+    let mut fail = |law, detail: String| violations.push(Violation { law, detail });
+    check_plugins(state, &mut fail);
 
     for operation in state.live_operations() {
         let holder = state
@@ -48,24 +29,53 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
             fail("live-operation-holds-lock", operation.id.to_string());
         }
         check_steps(operation, &mut fail);
-        check_leavers(state, operation, &mut fail);
+        check_leaving_nodes(state, operation, &mut fail);
         check_interventions(operation, &mut fail);
         check_specs(state, operation, &mut fail);
     }
 
     for operation in state.operations.values() {
-        let back = batch::rolled_back_sibling(state, operation)
-            .filter(|_| batch::goes_only_forward(operation));
-        if let Some(back) = back {
+        if batch::is_irreversible(operation)
+            && let Some(sibling) = batch::rolled_back_sibling(state, operation)
+        {
             fail(
                 "a-batch-ends-as-one",
-                format!("{} goes back, {} cannot", back.id, operation.id),
+                format!("{} goes back, {} cannot", sibling.id, operation.id),
             );
         }
     }
-    found
+    violations
 }
 
+/// A plugin has a release in the catalogue or is locked, and only its own running operation locks it.
+fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, String)) {
+    for (group, record) in &state.groups {
+        for (name, plugin) in &record.plugins {
+            let is_locked = plugin.operation.is_some();
+            if !is_locked && plugin.release.is_none() {
+                fail("nothing-at-rest-without-release", format!("{group}/{name}"));
+            }
+            let has_live_operation = state.running_operation(plugin).is_some_and(|operation| {
+                !operation.phase.has_ended()
+                    && operation.plugin == *name
+                    && operation.group == *group
+            });
+            if is_locked && !has_live_operation {
+                fail(
+                    "lock-iff-live",
+                    format!("{group}/{name}: {:?}", plugin.operation),
+                );
+            }
+            if let Some(digest) = plugin.release
+                && !state.releases.contains_key(&digest)
+            {
+                fail("release-in-catalogue", format!("{group}/{name}: {digest}"));
+            }
+        }
+    }
+}
+
+/// Exactly the steps before the cursor are over, and every node of a passed step has a verdict.
 fn check_steps(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     for (index, step) in operation.steps.iter().enumerate() {
         if (index < operation.cursor) != step.is_over() {
@@ -74,7 +84,7 @@ fn check_steps(operation: &Operation, fail: &mut impl FnMut(&'static str, String
                 format!("{} step {index}", operation.id),
             );
         }
-        if step.phase == StepPhase::Done && step.open_nodes().next().is_some() {
+        if step.phase == StepPhase::Done && step.has_open_nodes() {
             fail(
                 "barrier-passed-with-open-nodes",
                 format!("{} step {index}", operation.id),
@@ -84,17 +94,13 @@ fn check_steps(operation: &Operation, fail: &mut impl FnMut(&'static str, String
 }
 
 /// No barrier waits for a node that is leaving or has left.
-fn check_leavers(
+fn check_leaving_nodes(
     state: &ClusterState,
     operation: &Operation,
     fail: &mut impl FnMut(&'static str, String),
 ) {
-    let open = operation
-        .steps
-        .iter()
-        .filter(|s| !s.is_over())
-        .flat_map(|s| s.open_nodes());
-    if let Some((node, _)) = open.into_iter().find(|(node, _)| !state.stays(node)) {
+    let mut open_nodes = operation.open_steps().flat_map(|step| step.open_nodes());
+    if let Some((node, _)) = open_nodes.find(|(node, _)| !state.stays(node)) {
         fail(
             "nobody-waits-for-those-who-leave",
             format!("{} {node}", operation.id),
@@ -104,17 +110,17 @@ fn check_leavers(
 
 /// An operation is paused, aborted or passes without a node only because of an intervention or its policy.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
-    let hand = &operation.interventions;
-    if (operation.phase == Phase::Paused) != hand.hold.is_some() {
+    let interventions = &operation.interventions;
+    if (operation.phase == Phase::Paused) != interventions.hold.is_some() {
         fail("paused-iff-held", operation.id.to_string());
     }
-    if hand.aborted && operation.phase != Phase::RollingBack {
+    if interventions.aborted && operation.phase != Phase::RollingBack {
         fail("aborted-goes-back", operation.id.to_string());
     }
-    for step in operation.steps.iter().filter(|s| !s.is_over()) {
+    for step in operation.open_steps() {
         if let Some((node, _)) = step
             .open_nodes()
-            .find(|(node, _)| hand.excused.contains_key(*node))
+            .find(|(node, _)| interventions.excused.contains_key(*node))
         {
             fail(
                 "nobody-waits-for-the-excused",
@@ -127,8 +133,8 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
         .iter()
         .filter(|s| s.phase == StepPhase::Done)
     {
-        let tolerated = operation.policy.on_failure == OnFailure::Continue;
-        if step.failed_nodes().count() > operation.policy.max_failures && !tolerated {
+        let are_failures_tolerated = operation.policy.on_failure == OnFailure::Continue;
+        if step.failed_nodes().count() > operation.policy.max_failures && !are_failures_tolerated {
             fail(
                 "barrier-passed-with-too-many-failures",
                 operation.id.to_string(),
@@ -144,21 +150,24 @@ fn check_specs(
     operation: &Operation,
     fail: &mut impl FnMut(&'static str, String),
 ) {
-    let detached = operation
+    let is_detached = operation
         .steps
         .iter()
         .any(|s| s.kind == StepKind::Detach && s.phase == StepPhase::Done);
-    let attaching = operation
+    let is_attaching = operation
         .current()
         .is_some_and(|s| s.kind == StepKind::Attach);
-    if !attaching && (operation.kind != OperationKind::Remove || detached) {
+    if !is_attaching && (operation.kind != OperationKind::Remove || is_detached) {
         return;
     }
     let excused = &operation.interventions.excused;
-    let bound = |node: &NodeId| {
-        operation.target.includes(node) && !(attaching && excused.contains_key(node))
+    let needs_plugin = |node: &NodeId| {
+        operation.target.includes(node) && !(is_attaching && excused.contains_key(node))
     };
-    for (node, _) in state.staying_in(&operation.group).filter(|(n, _)| bound(n)) {
+    for (node, _) in state
+        .staying_in(&operation.group)
+        .filter(|(n, _)| needs_plugin(n))
+    {
         if node_spec(state, node)
             .plugins
             .get(&operation.plugin)

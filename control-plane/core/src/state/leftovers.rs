@@ -18,36 +18,37 @@ use super::operation::{Operation, Step, StepKind, Verdict};
 use super::rejections::outdated;
 
 /// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that were not waited for.
-pub(super) fn keep(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
-    let unstaged = operation
-        .steps
-        .iter()
-        .filter(|step| step.kind == StepKind::Unstage)
-        .flat_map(Step::entries);
-    let staged = unstaged
+pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
+    let mut nodes = leaving;
+
+    // A rollback may also go on without a node that has not deleted its files, and records no excuse then.
+    let nodes_with_files = operation
+        .steps_of(StepKind::Unstage)
+        .flat_map(Step::entries)
         .filter(|(_, entry)| entry.verdict == Some(Verdict::Excused))
         .map(|(node, _)| node);
-    let excused = operation.interventions.excused.keys().chain(staged);
-    let excused = excused
-        .filter(|node| !operation.has_departed(node))
-        .cloned();
-    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new grant lets it try again.
-    let former = group
-        .leftovers
-        .get(&operation.plugin)
-        .filter(|_| operation.churn.is_some());
-    let former = former.into_iter().flat_map(|nodes| nodes.keys().cloned());
-    let nodes: Vec<_> = excused
-        .chain(leaving)
-        .chain(former)
-        .map(|node| (node, at.grant()))
-        .collect();
+    let excused_nodes = operation
+        .interventions
+        .excused
+        .keys()
+        .chain(nodes_with_files);
+    nodes.extend(
+        excused_nodes
+            .filter(|node| !operation.has_departed(node))
+            .cloned(),
+    );
+
+    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new grant
+    // lets it try again.
+    if operation.churn.is_some()
+        && let Some(known) = group.leftovers.get(&operation.plugin)
+    {
+        nodes.extend(known.keys().cloned());
+    }
+
     if !nodes.is_empty() {
-        group
-            .leftovers
-            .entry(operation.plugin.clone())
-            .or_default()
-            .extend(nodes);
+        let leftovers = group.leftovers.entry(operation.plugin.clone()).or_default();
+        leftovers.extend(nodes.into_iter().map(|node| (node, at.grant())));
     }
 }
 
@@ -62,32 +63,35 @@ pub(super) fn supersede(group: &mut Group, operation: &Operation) {
 }
 
 /// How many nodes search for leftover configurations, so that one of them may be away.
-const WATCHERS: usize = 2;
+const SCANNERS: usize = 2;
 
-/// The search task of `node`, if it is one of the first [`WATCHERS`] nodes with an Admin API. Excused nodes come last.
-pub(crate) fn watch(
+/// The search task of `node`, if it is one of the first [`SCANNERS`] nodes with an Admin API. Excused nodes come last.
+pub(crate) fn scan_task(
     state: &ClusterState,
     name: &GroupName,
     group: &Group,
     node: &NodeId,
 ) -> Option<EntityTask> {
-    let gone = group
+    let (plugin, excused) = group
         .leftovers
         .iter()
-        .find(|(plugin, _)| !group.plugins.contains_key(*plugin));
-    let (plugin, excused) = gone?;
-    let able = |left: bool| {
-        let able = state
+        .find(|(plugin, _)| !group.plugins.contains_key(*plugin))?;
+    let admin_nodes = || {
+        state
             .staying_in(name)
-            .filter(|(_, n)| n.facts.has_admin_api)
-            .map(|(id, _)| id);
-        able.filter(move |id| excused.contains_key(*id) == left)
+            .filter(|(_, record)| record.facts.has_admin_api)
+            .map(|(id, _)| id)
     };
-    // This runs for every node of the group, so it stops at the last watcher.
-    able(false)
-        .chain(able(true))
-        .take(WATCHERS)
-        .find(|id| *id == node)?;
+    let preferred = admin_nodes().filter(|id| !excused.contains_key(*id));
+    let fallback = admin_nodes().filter(|id| excused.contains_key(*id));
+    // This runs for every node of the group, so it must not walk further than the last scanner.
+    if !preferred
+        .chain(fallback)
+        .take(SCANNERS)
+        .any(|id| id == node)
+    {
+        return None;
+    }
     Some(EntityTask {
         grant: excused.values().copied().max()?,
         operation: OperationId::default(),
@@ -99,16 +103,19 @@ pub(crate) fn watch(
 }
 
 /// How many of Kong's plugin configurations refer to a leftover plugin, according to `report`.
-pub(crate) fn referring<'a>(
+pub(crate) fn count_references<'a>(
     group: &'a Group,
     report: &EntityReport,
 ) -> Option<(&'a PluginName, usize)> {
     let (plugin, excused) = group.leftovers.get_key_value(report.plugin.as_ref()?)?;
-    let answers =
-        excused.values().any(|grant| *grant == report.grant) && !report.entities.is_empty();
-    (answers && !group.plugins.contains_key(plugin)).then_some((plugin, report.entities.len()))
+    let is_current = excused.values().any(|grant| *grant == report.grant);
+    if !is_current || report.entities.is_empty() || group.plugins.contains_key(plugin) {
+        return None;
+    }
+    Some((plugin, report.entities.len()))
 }
 
+/// Forgets a leftover that its node has removed. If `answer` is given, it must be the leftover's grant.
 pub(super) fn forget(
     state: &mut ClusterState,
     at: LogStamp,
@@ -117,19 +124,21 @@ pub(super) fn forget(
     node: &NodeId,
     answer: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let left = state
+    let leftover_nodes = state
         .groups
         .get_mut(group)
         .and_then(|g| g.leftovers.get_mut(plugin));
     let is_answered = |grant: &Grant| answer.is_none_or(|answer| answer == *grant);
-    let Some(nodes) = left.filter(|nodes| nodes.get(node).is_some_and(is_answered)) else {
+    let Some(nodes) = leftover_nodes.filter(|nodes| nodes.get(node).is_some_and(is_answered))
+    else {
         return Err(outdated(format!(
             "{plugin} is not a leftover on node {node}"
         )));
     };
     nodes.remove(node);
-    let empty = nodes.is_empty();
-    if let Some(group) = state.groups.get_mut(group).filter(|_| empty) {
+    if nodes.is_empty()
+        && let Some(group) = state.groups.get_mut(group)
+    {
         group.leftovers.remove(plugin);
     }
     state.generation = at.index;

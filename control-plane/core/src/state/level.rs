@@ -1,4 +1,5 @@
-//! The cluster's feature level, and the level that each command needs.
+//! Tracks the cluster's *feature level*, a version number for what all its members can decode and apply,
+//! and says which level each command needs.
 //!
 //! An older member stops at a command that it cannot decode, and drops fields that it does not know. So the leader proposes a
 //! command only if all members support its level. A changed rule of `apply` holds only from its level on, which also makes old
@@ -16,6 +17,7 @@ use super::rejections::outdated;
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
+    // RENAME: at_supported_level
     pub fn current() -> Self {
         Self {
             feature_level: Level::SUPPORTED,
@@ -28,15 +30,19 @@ impl ClusterState {
         if self.feature_level > Level::TWO {
             return self.feature_level;
         }
-        let is_used =
+        let has_configs_or_signers =
             |group: &Group| group.configs != Configs::default() || !group.signers.is_empty();
-        let has_second = self.access.is_secured()
-            || self.groups.values().any(is_used)
+        let has_level_two_data = self.access.is_secured()
+            || self.groups.values().any(has_configs_or_signers)
             || self
                 .releases
                 .values()
                 .any(|release| !release.signatures.is_empty());
-        if has_second { Level::TWO } else { Level::ONE }
+        if has_level_two_data {
+            Level::TWO
+        } else {
+            Level::ONE
+        }
     }
 
     /// Whether no command has changed the state yet.
@@ -56,14 +62,14 @@ impl Command {
             }
             Self::RegisterRelease { release } if release.origin.is_some() => Level::THREE,
             Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
-            Self::StartOperation { operation } => of_operation(operation),
+            Self::StartOperation { operation } => level_of_operation(operation),
             Self::StartBatch { operations } => operations
                 .iter()
-                .map(of_operation)
+                .map(level_of_operation)
                 .max()
                 .unwrap_or_default(),
-            Self::ChangeNode { change, .. } => of_node_change(change),
-            Self::ChangeGroup { change, .. } => of_group_change(change),
+            Self::ChangeNode { change, .. } => level_of_node_change(change),
+            Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
             Self::Intervene {
@@ -109,24 +115,23 @@ impl Command {
     }
 }
 
-fn of_operation(operation: &Operation) -> Level {
-    match operation {
-        Operation { policy, .. } if !policy.purpose.is_change() => Level::FIVE,
-        Operation { policy, .. } if !policy.accept.is_empty() || policy.configs_gone => Level::FOUR,
-        Operation {
-            policy,
-            kind: OperationKind::Remove,
-            ..
-        } if policy.watches() => Level::FOUR,
-        Operation { policy, .. } if policy.watches() || policy.urgent => Level::THREE,
-        Operation {
-            force_config: true, ..
-        } => Level::TWO,
-        _ => Level::ONE,
+fn level_of_operation(operation: &Operation) -> Level {
+    let policy = &operation.policy;
+    let is_watched_removal = operation.kind == OperationKind::Remove && policy.is_watched();
+    if !policy.purpose.is_change() {
+        Level::FIVE
+    } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
+        Level::FOUR
+    } else if policy.is_watched() || policy.urgent {
+        Level::THREE
+    } else if operation.force_config {
+        Level::TWO
+    } else {
+        Level::ONE
     }
 }
 
-fn of_node_change(change: &NodeChange) -> Level {
+fn level_of_node_change(change: &NodeChange) -> Level {
     match change {
         NodeChange::Hold { .. }
         | NodeChange::Unhold
@@ -138,7 +143,7 @@ fn of_node_change(change: &NodeChange) -> Level {
     }
 }
 
-fn of_group_change(change: &GroupChange) -> Level {
+fn level_of_group_change(change: &GroupChange) -> Level {
     match change {
         GroupChange::Hold
         | GroupChange::Unhold

@@ -1,10 +1,15 @@
 //! Starts and ends operations.
+//!
+//! [`start`] validates an operation, fits its steps to the group's present nodes, and locks its plugin.
+//! [`end`] records the result in the group, releases the lock, and trims what the state keeps of old
+//! operations. Everything in between is in [`super::progress`].
 
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::mutant::Mutant;
-use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Failure, Grant};
@@ -21,17 +26,17 @@ use super::maintenance;
 use super::model::{
     ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord, Target,
 };
-use super::operation::{Operation, OperationKind, Phase, StepKind};
+use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use super::pin;
-use super::registration;
 use super::rejections::{id_reused, locked, not_installed, outdated};
+use super::step_nodes;
 
-/// `in_step`: the plugins that each node changes in the same reload.
+/// Starts an operation. Its `companions` are the plugins that each node changes in the same reload.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
     mut operation: Operation,
-    in_step: &[PluginName],
+    companions: &[PluginName],
 ) -> Result<Vec<Event>, Rejection> {
     // Recognize a retry before the checks: its own first try may hold the lock on the plugin.
     if let Some(record) = state.requests.get(&operation.request_id) {
@@ -48,19 +53,19 @@ pub(super) fn start(
         .nodes_of(&operation.group)
         .any(|(_, node)| node.ephemeral.is_some());
     operation.churn = has_ephemeral.then(Churn::default);
-    check(state, &operation, in_step)?;
+    validate(state, &operation, companions)?;
     grouping::check(state, &operation.group)?;
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
-    let members: Vec<_> = state
+    let group_nodes: Vec<_> = state
         .staying_in(&operation.group)
         .map(|(id, _)| id.clone())
         .collect();
-    registration::admins_first(&mut operation.steps, &state.nodes);
-    interning::steps(&state.nodes, &mut operation.steps);
-    interning::target(&state.nodes, &mut operation.target);
-    for node in &members {
-        registration::include(&mut operation, &state.nodes, node);
+    step_nodes::put_admin_nodes_first(&mut operation.steps, &state.nodes);
+    interning::intern_steps(&state.nodes, &mut operation.steps);
+    interning::intern_target(&state.nodes, &mut operation.target);
+    for node in &group_nodes {
+        step_nodes::add_joining_node(&mut operation, &state.nodes, node);
     }
 
     operation.phase = Phase::Progressing;
@@ -94,25 +99,25 @@ pub(super) fn start(
     // Specs change now if a node is leaving, because it is told to remove every plugin; if the plugin was a leftover,
     // because the search for its configurations ends; and if kctl manages configurations, because those of a plugin that
     // is being removed are left alone.
-    let is_told = group.leftovers.contains_key(&operation.plugin)
+    let changes_specs = group.leftovers.contains_key(&operation.plugin)
         || group.configs.current().is_some()
         || state
             .nodes_of(&operation.group)
             .any(|(_, n)| n.leaving.is_some());
     state.operations.insert(id.clone(), operation);
-    if is_told {
+    if changes_specs {
         state.generation = at.index;
     }
-    maintenance::leave_out(state, &id);
+    maintenance::drop_non_staying_nodes(state, &id);
     Ok(vec![Event::OperationStarted { operation: id }])
 }
 
-fn check(
+/// Checks that the operation can start in the present state.
+fn validate(
     state: &ClusterState,
     operation: &Operation,
-    in_step: &[PluginName],
+    companions: &[PluginName],
 ) -> Result<(), Rejection> {
-    let Operation { plugin, group, .. } = operation;
     if state.operations.contains_key(&operation.id) {
         return Err(Rejection::new(
             Code::REQUEST_ID_REUSED,
@@ -120,12 +125,27 @@ fn check(
         ));
     }
 
-    // The lock comes before the release: while an operation runs, the installed release may be about to change.
-    let present = state.plugin(group, plugin);
-    if let Some(live) = present.and_then(|p| p.operation.as_ref()) {
-        return Err(locked(live, plugin, group));
+    ensure_plugin_unchanged(state, operation)?;
+    validate_releases(state, operation, companions)?;
+    if !is_attach_valid(state, operation) {
+        let message = format!(
+            "the saved configurations of {} have changed in the meantime",
+            operation.plugin
+        );
+        return Err(outdated(message).hint("try again"));
     }
-    let release = present.and_then(|p| p.release);
+    validate_steps(state, operation)
+}
+
+/// Checks that the plugin is not locked, and has the release that the leader saw.
+fn ensure_plugin_unchanged(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+    let Operation { plugin, group, .. } = operation;
+    // The lock comes first: while an operation runs, the installed release may be about to change.
+    let record = state.plugin(group, plugin);
+    if let Some(lock_holder) = record.and_then(|p| p.operation.as_ref()) {
+        return Err(locked(lock_holder, plugin, group));
+    }
+    let release = record.and_then(|p| p.release);
     match operation.kind {
         OperationKind::Remove if release != Some(operation.release) => {
             return Err(not_installed(plugin, group));
@@ -139,11 +159,19 @@ fn check(
         }
         _ => {}
     }
+    Ok(())
+}
 
-    let mut named = [Some(operation.release), operation.previous]
+fn validate_releases(
+    state: &ClusterState,
+    operation: &Operation,
+    companions: &[PluginName],
+) -> Result<(), Rejection> {
+    let Operation { plugin, group, .. } = operation;
+    let mut digests = [Some(operation.release), operation.previous]
         .into_iter()
         .flatten();
-    if let Some(missing) = named.find(|d| !state.releases.contains_key(d)) {
+    if let Some(missing) = digests.find(|d| !state.releases.contains_key(d)) {
         return Err(Rejection::new(
             Code::ARTIFACT_NOT_FOUND,
             format!("release {missing} is not registered"),
@@ -151,16 +179,16 @@ fn check(
         .hint("upload it again: kctl plugin install PATH"));
     }
     if operation.kind != OperationKind::Remove {
-        catalogue::no_conflict(state, group, &operation.release, in_step)?;
+        catalogue::ensure_no_conflict(state, group, &operation.release, companions)?;
         catalogue::is_signed(state, group, plugin, &operation.release, "")?;
-        changes_version(state, operation)?;
+        ensure_version_allowed(state, operation)?;
     }
+    Ok(())
+}
 
-    if !attaches_what_was_taken(state, operation) {
-        let message = format!("the saved configurations of {plugin} have changed in the meantime");
-        return Err(outdated(message).hint("try again"));
-    }
-    if operation.steps.is_empty() || operation.steps.iter().any(super::operation::Step::is_over) {
+fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+    let group = &operation.group;
+    if operation.steps.is_empty() || operation.steps.iter().any(Step::is_over) {
         return Err(Rejection::new(
             Code::INVALID_OPERATION,
             "an operation must start with steps that are all pending",
@@ -168,16 +196,17 @@ fn check(
     }
     // An ephemeral node may have gone since the leader expanded the steps.
     let may_have_gone = operation.churn.is_some() && operation.target == Target::AllNodes;
-    let is_stranger = |node: &NodeId| {
-        state
-            .nodes
-            .get(node)
-            .map_or(!may_have_gone, |r| &r.group != group)
-    };
-    if let Some(stranger) = operation.nodes().into_iter().find(is_stranger) {
+    let outsider = operation
+        .nodes()
+        .into_iter()
+        .find(|node| match state.nodes.get(node) {
+            Some(record) => record.group != *group,
+            None => !may_have_gone,
+        });
+    if let Some(node) = outsider {
         return Err(Rejection::new(
             Code::NODE_NOT_FOUND,
-            format!("node {stranger} is not in group {group}"),
+            format!("node {node} is not in group {group}"),
         )
         .hint("kctl node list"));
     }
@@ -185,19 +214,18 @@ fn check(
 }
 
 /// Checks that the new version does not break a pin, and is not lower than the installed one unless that is allowed.
-fn changes_version(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let Operation { plugin, group, .. } = operation;
-    let version =
-        |d: &kctl_shared::digest::Digest| state.releases.get(d).map(|r| r.version.as_str());
-    let Some(new) = version(&operation.release) else {
+    let version_of = |digest: &Digest| Some(state.releases.get(digest)?.version.as_str());
+    let Some(new) = version_of(&operation.release) else {
         return Ok(());
     };
     pin::not_pinned(state, group, plugin, new)?;
-    let Some(old) = operation.previous.as_ref().and_then(version) else {
+    let Some(old) = operation.previous.as_ref().and_then(version_of) else {
         return Ok(());
     };
-    let lower = version::compare(new, old) == Some(std::cmp::Ordering::Less);
-    if lower && !operation.allow_downgrade {
+    let is_downgrade = version::compare(new, old) == Some(std::cmp::Ordering::Less);
+    if is_downgrade && !operation.allow_downgrade {
         let message =
             format!("version {new} is lower than the installed version {old} of {plugin}");
         return Err(Rejection::new(Code::DOWNGRADE, message)
@@ -208,28 +236,29 @@ fn changes_version(state: &ClusterState, operation: &Operation) -> Result<(), Re
 
 /// Whether an attach step is allowed. It must be the last step, re-create exactly the entities that the newest removal
 /// of the plugin saved, and all nodes of the group must have the plugin by then.
-fn attaches_what_was_taken(state: &ClusterState, operation: &Operation) -> bool {
-    let attaches = operation.steps.iter().any(|s| s.kind == StepKind::Attach);
-    if !attaches {
-        return operation.entities.is_empty() && operation.saved.is_empty();
-    }
-    let taken = state
-        .groups
-        .get(&operation.group)
-        .and_then(|g| history::taken_away(g, &operation.plugin));
-    let last = operation
+fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
+    let Some(attach_index) = operation
         .steps
         .iter()
-        .position(|s| s.kind == StepKind::Attach)
-        == Some(operation.steps.len() - 1);
-    let covers = state
+        .position(|step| step.kind == StepKind::Attach)
+    else {
+        return operation.entities.is_empty() && operation.saved.is_empty();
+    };
+    let is_last_step = attach_index + 1 == operation.steps.len();
+    let covers_group = state
         .staying_in(&operation.group)
         .all(|(node, _)| operation.target.includes(node));
-    let same =
-        |r: &history::Revision| r.entities == operation.entities && r.saved == operation.saved;
-    operation.kind != OperationKind::Remove && last && covers && taken.is_some_and(same)
+    let matches_removal = state
+        .groups
+        .get(&operation.group)
+        .and_then(|group| history::taken_away(group, &operation.plugin))
+        .is_some_and(|removal| {
+            removal.entities == operation.entities && removal.saved == operation.saved
+        });
+    operation.kind != OperationKind::Remove && is_last_step && covers_group && matches_removal
 }
 
+/// Ends an operation whose steps are all over. `unserved` are configurations that clients do not get.
 pub(super) fn finish(
     state: &mut ClusterState,
     at: LogStamp,
@@ -241,13 +270,15 @@ pub(super) fn finish(
     if operation.phase.has_ended() {
         return Err(outdated(format!("operation {id} has ended")));
     }
-    let fits = matches!(operation.phase, Phase::Progressing | Phase::RollingBack)
+    let is_expected_phase = matches!(operation.phase, Phase::Progressing | Phase::RollingBack)
         && phase == operation.final_phase();
-    if !fits || operation.cursor < operation.steps.len() {
+    if !is_expected_phase || operation.cursor < operation.steps.len() {
         return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
-    super::progress::edit(state, id)?.refused.extend(unserved);
+    super::progress::operation_mut(state, id)?
+        .refused
+        .extend(unserved);
     if phase == Phase::Succeeded {
         churn::excuse_silent(state, at, id);
     }
@@ -264,18 +295,19 @@ pub(super) fn end(
     let Some(operation) = state.operations.get(id).cloned() else {
         return Vec::new();
     };
-    settle_plugin(state, at, &operation, phase);
+    record_result(state, at, &operation, phase);
     super::configs::end_operation(state, &operation);
     if let Some(operation) = state.operations.get_mut(id) {
         operation.phase = phase;
         operation.finished_at = Some(at.proposed_at);
         operation.applier = None;
+        // Probes may carry credentials.
         operation.policy.probes.iter_mut().for_each(Probe::redact);
     }
     state.generation = at.index;
     state.ended.push(id.to_owned());
-    catalogue::collect(state, &operation.plugin);
-    forget_oldest(state);
+    catalogue::drop_unused_releases(state, &operation.plugin);
+    forget_oldest_operations(state);
     forget_details(state);
     vec![Event::OperationFinished {
         operation: id.to_owned(),
@@ -284,13 +316,13 @@ pub(super) fn end(
 }
 
 /// Records the result of the operation in the group, and releases the lock on the plugin.
-fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
+fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, phase: Phase) {
     let succeeded = phase == Phase::Succeeded;
     if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
         release.retained = true;
     }
 
-    let gone = match operation.kind {
+    let is_plugin_gone = match operation.kind {
         OperationKind::Remove => succeeded,
         OperationKind::Install | OperationKind::Upgrade => {
             !succeeded && operation.previous.is_none()
@@ -302,14 +334,14 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
         return;
     };
 
-    if gone {
+    if is_plugin_gone {
         group.plugins.remove(&operation.plugin);
         let leaving = if Mutant::LeaverKeepsRemoved.is_planted() {
             Vec::new()
         } else {
             leaving
         };
-        leftovers::keep(group, at, operation, leaving);
+        leftovers::record(group, at, operation, leaving);
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         plugin.operation = None;
         plugin.grant = at.grant();
@@ -328,7 +360,7 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
     }
 }
 
-fn forget_oldest(state: &mut ClusterState) {
+fn forget_oldest_operations(state: &mut ClusterState) {
     while state.ended.len() > KEPT_OPERATIONS {
         let oldest = state.ended.remove(0);
         state.operations.remove(&oldest);

@@ -23,20 +23,25 @@ use super::command::{Event, LogStamp, Rejection};
 use super::entities;
 use super::model::{ClusterState, Decommissioning, Hold, Node, NodeTombstone};
 use super::operation::{NodeStep, Operation, Phase, Verdict};
-use super::registration;
 use super::rejections::{outdated, unknown_group};
+use super::step_nodes;
 pub use super::stored::maintenance::{GroupChange, NodeChange};
 
 /// Most maintenance windows of a group.
 pub const MAX_WINDOWS: usize = 50;
 
 /// The rejection `NODE_NOT_FOUND`.
+// RENAME: unknown_node
 pub fn unknown(node: &NodeId) -> Rejection {
     Rejection::new(Code::NODE_NOT_FOUND, format!("there is no node {node}")).hint("kctl node list")
 }
 
+fn node_mut<'a>(state: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Node, Rejection> {
+    state.nodes.get_mut(node).ok_or_else(|| unknown(node))
+}
+
 /// Whether the node already is as `change` wants it.
-pub(super) fn is_so(state: &ClusterState, node: &NodeId, change: &NodeChange) -> bool {
+pub(super) fn is_already_applied(state: &ClusterState, node: &NodeId, change: &NodeChange) -> bool {
     let Some(record) = state.nodes.get(node) else {
         return false;
     };
@@ -53,22 +58,26 @@ pub(super) fn is_so(state: &ClusterState, node: &NodeId, change: &NodeChange) ->
     }
 }
 
-/// Like [`is_so`], for a group.
-pub(super) fn is_group_so(state: &ClusterState, group: &GroupName, change: &GroupChange) -> bool {
-    state.groups.get(group).is_some_and(|g| match change {
-        GroupChange::Hold => g.hold.is_some(),
-        GroupChange::Unhold => g.hold.is_none(),
-        GroupChange::Windows(windows) => g.windows == *windows,
-        GroupChange::Expect(nodes) => g.expected_nodes == *nodes,
-        GroupChange::SharesDatabase(shares) => g.shares_database == *shares,
-        GroupChange::HealConfigs(heal) => g.configs.heal == *heal,
-        GroupChange::ConfigsInFiles(own) => g.configs.in_files == *own,
-        GroupChange::SecretFields { plugin, paths } => g
+/// Like [`is_already_applied`], for a group.
+pub(super) fn is_already_applied_to_group(
+    state: &ClusterState,
+    group: &GroupName,
+    change: &GroupChange,
+) -> bool {
+    state.groups.get(group).is_some_and(|record| match change {
+        GroupChange::Hold => record.hold.is_some(),
+        GroupChange::Unhold => record.hold.is_none(),
+        GroupChange::Windows(windows) => record.windows == *windows,
+        GroupChange::Expect(nodes) => record.expected_nodes == *nodes,
+        GroupChange::SharesDatabase(shares) => record.shares_database == *shares,
+        GroupChange::HealConfigs(heal) => record.configs.heal == *heal,
+        GroupChange::ConfigsInFiles(in_files) => record.configs.in_files == *in_files,
+        GroupChange::SecretFields { plugin, paths } => record
             .configs
             .secrets
             .get(plugin)
             .map_or(paths.is_empty(), |known| known == paths),
-        GroupChange::Signers(keys) => g.signers == *keys,
+        GroupChange::Signers(keys) => record.signers == *keys,
     })
 }
 
@@ -79,65 +88,53 @@ pub(super) fn change_node(
     change: NodeChange,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let done = Event::NodeChanged {
+    let event = Event::NodeChanged {
         node: node.clone(),
         verb: change.verb().into(),
     };
-    if is_so(state, &node, &change) {
-        return Ok(vec![done]);
+    if is_already_applied(state, &node, &change) {
+        return Ok(vec![event]);
     }
 
     match change {
         NodeChange::Hold { drain } => {
-            let record = state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?;
-            record.hold = Some(Hold {
+            node_mut(state, &node)?.hold = Some(Hold {
                 reason,
                 since: at.proposed_at,
                 drain,
             });
         }
-        NodeChange::Unhold => {
-            state
-                .nodes
-                .get_mut(&node)
-                .ok_or_else(|| unknown(&node))?
-                .hold = None
-        }
-        NodeChange::Reconcile => {
-            state
-                .nodes
-                .get_mut(&node)
-                .ok_or_else(|| unknown(&node))?
-                .anew = Some(at.grant());
-        }
+        NodeChange::Unhold => node_mut(state, &node)?.hold = None,
+        NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
         NodeChange::Decommission { attested } => decommission(state, at, &node, attested, reason)?,
         NodeChange::LeaveWithPlugins => {
             // In the middle of an operation, the node might keep a release that is rolled back, or half a removal.
-            let involves = |o: &Operation| {
-                o.nodes().contains(&node) && !o.interventions.excused.contains_key(&node)
-            };
-            no_operation(state, &node, involves)?;
-            leave(state, at, &node, reason, true);
+            ensure_no_operation(state, &node, |operation| {
+                operation.nodes().contains(&node)
+                    && !operation.interventions.excused.contains_key(&node)
+            })?;
+            begin_leaving(state, at, &node, reason, LeavingPlugins::Keep);
         }
         NodeChange::Stay => {
             // Running operations have passed their barriers without this node.
-            no_operation(state, &node, |_| true)?;
-            let record = state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?;
-            (record.leaving, record.anew) = (None, Some(at.grant()));
+            ensure_no_operation(state, &node, |_| true)?;
+            let record = node_mut(state, &node)?;
+            record.leaving = None;
+            record.anew = Some(at.grant());
         }
         NodeChange::Forget { answer, .. } => {
             let record = state.nodes.get(&node);
-            let asked = record
+            let expected_answer = record
                 .and_then(|n| Some((n.boot, n.leaves_under()?)))
                 .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
             // After a later start it is unknown whether the agent still has the disk that was empty.
-            if answer.is_some_and(|answer| answer != asked) {
+            if answer.is_some_and(|answer| answer != expected_answer) {
                 let message = format!(
                     "node {node} got a new grant, or its agent has started again, since it reported this"
                 );
                 return Err(outdated(message));
             }
-            remove(state, at, &node);
+            remove_with_tombstone(state, at, &node);
         }
         NodeChange::Readmit { nonce, boot, since } => {
             // An agent accepted in the meantime may have started again. An outdated decision must not replace it.
@@ -150,7 +147,7 @@ pub(super) fn change_node(
     }
 
     state.generation = at.index;
-    Ok(vec![done])
+    Ok(vec![event])
 }
 
 fn decommission(
@@ -161,14 +158,10 @@ fn decommission(
     reason: String,
 ) -> Result<(), Rejection> {
     let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
-    let alone = |o: &&Operation| {
-        let nodes = o.nodes();
-        let stays = |n: &NodeId| n != node && state.stays(n);
-        o.group == *group && nodes.contains(node) && !nodes.iter().any(stays)
-    };
-    // An operation that rolls back or deletes files may end without nodes, and could not be aborted either.
-    let ends = |o: &&Operation| o.phase == Phase::RollingBack || o.is_past_return();
-    if let Some(operation) = state.live_operations().find(|o| alone(o) && !ends(o)) {
+    if let Some(operation) = state
+        .live_operations()
+        .find(|operation| operation.group == *group && is_indispensable(state, operation, node))
+    {
         let message = format!(
             "{node} is the last node of operation {}; without it, the operation has nothing to do",
             operation.id
@@ -182,19 +175,39 @@ fn decommission(
     }
 
     if attested {
-        remove(state, at, node);
+        remove_with_tombstone(state, at, node);
         return Ok(());
     }
-    leave(state, at, node, reason, false);
+    begin_leaving(state, at, node, reason, LeavingPlugins::Remove);
     Ok(())
 }
 
-fn leave(
+/// Whether the operation needs a node, and would have none left without this one.
+fn is_indispensable(state: &ClusterState, operation: &Operation, node: &NodeId) -> bool {
+    // An operation that rolls back or deletes files may end without nodes, and could not be aborted either.
+    if operation.phase == Phase::RollingBack || operation.is_past_return() {
+        return false;
+    }
+    let nodes = operation.nodes();
+    nodes.contains(node)
+        && !nodes
+            .iter()
+            .any(|other| other != node && state.stays(other))
+}
+
+/// What happens to the plugins of a node that leaves.
+#[derive(PartialEq, Eq)]
+enum LeavingPlugins {
+    Keep,
+    Remove,
+}
+
+fn begin_leaving(
     state: &mut ClusterState,
     at: LogStamp,
     node: &NodeId,
     reason: String,
-    keeps_plugins: bool,
+    plugins: LeavingPlugins,
 ) {
     if let Some(record) = state.nodes.get_mut(node) {
         // A held node could neither remove its plugins nor return to its load balancer.
@@ -203,22 +216,22 @@ fn leave(
             grant: at.grant(),
             since: at.proposed_at,
             reason,
-            keeps_plugins,
+            keeps_plugins: plugins == LeavingPlugins::Keep,
         });
     }
-    release_from_operations(state, at, node);
+    remove_from_operations(state, at, node);
 }
 
-/// Rejects a change of the node while an operation of its group runs that `matters`.
-fn no_operation(
+/// Rejects a change of the node while its group runs an operation for which `is_in_the_way` holds.
+fn ensure_no_operation(
     state: &ClusterState,
     node: &NodeId,
-    matters: impl Fn(&Operation) -> bool,
+    is_in_the_way: impl Fn(&Operation) -> bool,
 ) -> Result<(), Rejection> {
     let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
     let Some(operation) = state
         .live_operations()
-        .find(|o| o.group == *group && matters(o))
+        .find(|o| o.group == *group && is_in_the_way(o))
     else {
         return Ok(());
     };
@@ -235,42 +248,46 @@ fn no_operation(
 /// Removes a leaving or removed node from all steps that are not over, so that no barrier waits for it. Steps that are
 /// over keep its entries. A leaving node keeps its verified entries. Those of a removed node go, because they would
 /// count as proofs of a new node with the same name.
-fn release_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
-    let is_there = state.nodes.contains_key(node);
+fn remove_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
+    let is_registered = state.nodes.contains_key(node);
     for operation in state
         .operations
         .values_mut()
         .filter(|o| !o.phase.has_ended())
     {
-        release(operation, at, node, |entry| {
-            !is_there || entry.verdict != Some(Verdict::Verified)
+        remove_from_open_steps(operation, at, node, |entry| {
+            !is_registered || entry.verdict != Some(Verdict::Verified)
         });
     }
 }
 
-/// Removes those of the node's entries that `goes` selects from the steps that are not over.
-pub(super) fn release(
+/// Removes those of the node's entries that `should_remove` selects from the steps that are not over.
+pub(super) fn remove_from_open_steps(
     operation: &mut Operation,
     at: LogStamp,
     node: &NodeId,
-    goes: impl Fn(&NodeStep) -> bool,
+    should_remove: impl Fn(&NodeStep) -> bool,
 ) {
-    let waited_for = operation
+    let was_in_current_step = operation
         .current()
         .is_some_and(|s| s.nodes.contains_key(node));
     for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
-        if step.nodes.get(node).is_some_and(|entry| goes(entry)) {
+        if step
+            .nodes
+            .get(node)
+            .is_some_and(|entry| should_remove(entry))
+        {
             step.nodes.remove(node);
         }
     }
-    if waited_for {
+    if was_in_current_step {
         // Until now the plugin could be configured through this node.
-        entities::scan_anew(operation, at, operation.cursor);
+        entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }
 
 /// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because they are based on the past.
-pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
+pub(super) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &OperationId) {
     let stays = |node: &NodeId| state.nodes.get(node).is_some_and(Node::stays);
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
@@ -280,11 +297,11 @@ pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
 }
 
 /// Removes the node for good: its installation needs approval to return.
-pub(super) fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
-    let Some(record) = erase(state, node) else {
+pub(super) fn remove_with_tombstone(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
+    let Some(record) = erase_record(state, node) else {
         return;
     };
-    release_from_operations(state, at, node);
+    remove_from_operations(state, at, node);
     state.approved.remove(node);
     state.gone.insert(
         node.clone(),
@@ -297,7 +314,7 @@ pub(super) fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
 }
 
 /// Deletes the node's record and its leftovers.
-pub(super) fn erase(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
+pub(super) fn erase_record(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
     let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
         group.leftovers.retain(|_, nodes| {
@@ -326,13 +343,16 @@ fn readmit(
     nonce: String,
     boot: u64,
 ) -> Result<(), Rejection> {
+    // A decommissioned node gets a record again only when its agent connects.
     if let Some(gone) = state.gone.get_mut(node).filter(|g| g.nonce == nonce) {
         gone.let_in = Some(boot);
         return Ok(());
     }
-    let record = state.nodes.get_mut(node).ok_or_else(|| unknown(node))?;
+    let record = node_mut(state, node)?;
     record.succeeds |= record.nonce != nonce;
-    (record.nonce, record.boot, record.since) = (nonce, boot, at.grant());
+    record.nonce = nonce;
+    record.boot = boot;
+    record.since = at.grant();
     if record.leaving.is_some() && !Mutant::LeaverWaitedFor.is_planted() {
         // No barrier waits for a leaving node, and its spec already tells the agent to remove everything.
         return Ok(());
@@ -352,25 +372,24 @@ fn readmit(
                 *entry = Arc::default();
             }
         }
-        registration::include(operation, &state.nodes, node);
+        step_nodes::add_joining_node(operation, &state.nodes, node);
     }
     Ok(())
 }
 
 /// Whether the agent follows an older generation than the one with which its node was verified in a running operation.
 /// Then its state was restored from an old copy.
-pub fn is_behind(state: &ClusterState, node: &NodeId, generation: u64) -> bool {
+pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) -> bool {
     let Some(since) = state.nodes.get(node).map(|n| n.since) else {
         return false;
     };
-    let verified = |o: &Operation| {
-        let entries = o.steps.iter().filter_map(|s| s.nodes.get(node));
-        let verified = entries.filter(|n| n.verdict == Some(Verdict::Verified));
-        verified
-            .filter_map(|n| n.grant)
-            .any(|g| g.index > generation && g > since)
-    };
-    state.live_operations().any(verified)
+    state
+        .live_operations()
+        .flat_map(|operation| &operation.steps)
+        .filter_map(|step| step.nodes.get(node))
+        .filter(|entry| entry.verdict == Some(Verdict::Verified))
+        .filter_map(|entry| entry.grant)
+        .any(|grant| grant.index > generation && grant > since)
 }
 
 pub(super) fn change_group(
@@ -380,19 +399,19 @@ pub(super) fn change_group(
     change: GroupChange,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let same = is_group_so(state, name, &change);
+    let is_unchanged = is_already_applied_to_group(state, name, &change);
     let group = state
         .groups
         .get_mut(name)
         .ok_or_else(|| unknown_group(name))?;
-    let done = Event::GroupChanged {
+    let event = Event::GroupChanged {
         group: name.clone(),
         verb: change.verb().into(),
     };
 
-    let mut in_every_spec = false;
+    let mut changes_every_spec = false;
     match change {
-        _ if same => {}
+        _ if is_unchanged => {}
         GroupChange::Hold => {
             group.hold = Some(Hold {
                 reason,
@@ -413,22 +432,23 @@ pub(super) fn change_group(
         GroupChange::Expect(nodes) => group.expected_nodes = nodes,
         GroupChange::SharesDatabase(shares) => group.shares_database = shares,
         GroupChange::HealConfigs(heal) => group.configs.heal = heal,
-        GroupChange::ConfigsInFiles(own) => group.configs.in_files = own,
+        GroupChange::ConfigsInFiles(in_files) => group.configs.in_files = in_files,
         GroupChange::SecretFields { plugin, paths } => {
-            in_every_spec = true;
+            changes_every_spec = true;
             group.configs.secrets.insert(plugin, paths);
             group.configs.secrets.retain(|_, paths| !paths.is_empty());
         }
         GroupChange::Signers(keys) => {
+            // One of the keys must have signed each release that the group has, or is installing.
             for (plugin, record) in &group.plugins {
-                let coming = record
+                let running_operation = record
                     .operation
                     .as_ref()
                     .and_then(|id| state.operations.get(id));
                 for digest in record
                     .release
                     .into_iter()
-                    .chain(coming.map(|operation| operation.release))
+                    .chain(running_operation.map(|operation| operation.release))
                 {
                     let signatures = state
                         .releases
@@ -439,14 +459,14 @@ pub(super) fn change_group(
                     signature::check(&keys, signatures, plugin, &digest)?;
                 }
             }
-            in_every_spec = true;
+            changes_every_spec = true;
             group.signers = keys;
         }
     }
 
     // A hold and the way to treat drift are part of the spec of the node that writes configurations.
-    if in_every_spec || group.configs.current().is_some() {
+    if changes_every_spec || group.configs.current().is_some() {
         state.generation = at.index;
     }
-    Ok(vec![done])
+    Ok(vec![event])
 }

@@ -1,4 +1,4 @@
-//! The members of the control plane: what people decided, and how far that is carried out.
+//! Adds and removes members of the control plane, and tracks how far Raft has carried that out.
 //!
 //! A decision is a command. The leader then changes the consensus configuration, whose entries come back here through
 //! [`configured`]. A used id is never accepted again: a member that returned under its old id with an empty store could
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 
-use super::audit::{AuditDraft, CONTROL_PLANE, list};
+use super::audit::{AuditDraft, CONTROL_PLANE, join_with_commas};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 pub use super::stored::members::{Member, MemberAddress, MemberState};
@@ -16,16 +16,17 @@ pub use super::stored::members::{Member, MemberAddress, MemberState};
 /// Most members at once, including those that are joining or leaving: five, and two more while members are replaced.
 pub const MAX_MEMBERS: usize = 7;
 
+/// Records a person's decision to add a member.
 pub(super) fn admit(
     state: &mut ClusterState,
     id: u64,
     address: MemberAddress,
 ) -> Result<Vec<Event>, Rejection> {
-    let admitted = Event::MemberAdmitted { id };
+    let event = Event::MemberAdmitted { id };
 
     // Look up the id first: a retry would otherwise conflict with its own address.
     match state.members.get(&id) {
-        Some(known) if known.address == address && known.is_wanted() => return Ok(vec![admitted]),
+        Some(known) if known.address == address && known.is_wanted() => return Ok(vec![event]),
         Some(known) => {
             let message = match known.standing {
                 MemberState::Removed => {
@@ -39,21 +40,21 @@ pub(super) fn admit(
         None => {}
     }
 
-    let others = || {
+    let current_members = || {
         state
             .members
             .iter()
             .filter(|(_, m)| m.standing != MemberState::Removed)
     };
-    let same = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
-    if let Some((other, _)) = others().find(|(_, m)| same(&m.address)) {
+    let shares_address = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
+    if let Some((other, _)) = current_members().find(|(_, m)| shares_address(&m.address)) {
         return Err(Rejection::new(
             Code::MEMBER_ADDRESS_IN_USE,
             format!("member {other} already uses an address of member {id}"),
         )
         .hint(format!("give the new member its own addresses, or remove the other one first: kctl cluster remove {other}")));
     }
-    if others().count() >= MAX_MEMBERS {
+    if current_members().count() >= MAX_MEMBERS {
         return Err(Rejection::new(
             Code::TOO_MANY_MEMBERS,
             format!("a cluster has at most {MAX_MEMBERS} members at once"),
@@ -68,13 +69,15 @@ pub(super) fn admit(
             standing: MemberState::Joining,
         },
     );
-    Ok(vec![admitted])
+    Ok(vec![event])
 }
 
+/// Records a person's decision to remove a member.
 pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, Rejection> {
-    let is_other_voter =
-        |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
-    let has_other_voter = state.members.iter().any(is_other_voter);
+    let has_other_voter = state
+        .members
+        .iter()
+        .any(|(other, member)| *other != id && member.standing == MemberState::Voter);
     let Some(member) = state.members.get_mut(&id) else {
         return Err(
             Rejection::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
@@ -98,6 +101,7 @@ pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, R
 }
 
 /// Records a change of the consensus configuration. Call it for final configurations, not for the joint one in between.
+// RENAME: record_configuration
 pub fn configured(
     state: &mut ClusterState,
     at: LogStamp,
@@ -105,21 +109,20 @@ pub fn configured(
     voters: &BTreeSet<u64>,
 ) {
     for (id, address) in nodes {
-        let votes = voters.contains(id);
-        let now = if votes {
+        let is_voter = voters.contains(id);
+        let initial_state = if is_voter {
             MemberState::Voter
         } else {
             MemberState::Joining
         };
-        let address = || MemberAddress {
-            founding: false,
-            ..address.clone()
-        };
         let member = state.members.entry(*id).or_insert_with(|| Member {
-            address: address(),
-            standing: now,
+            address: MemberAddress {
+                founding: false,
+                ..address.clone()
+            },
+            standing: initial_state,
         });
-        if votes && member.standing == MemberState::Joining {
+        if is_voter && member.standing == MemberState::Joining {
             member.standing = MemberState::Voter;
         }
     }
@@ -133,13 +136,20 @@ pub fn configured(
             member.standing = MemberState::Removed;
         }
     }
+
+    // The very first configuration gets its audit record later, from `record_founding`.
     if state.audit.count > 0 || nodes.values().all(|address| !address.founding) {
         let learners = nodes.keys().filter(|id| !voters.contains(id));
-        record(state, at, list(voters), list(learners));
+        append_audit_record(
+            state,
+            at,
+            join_with_commas(voters),
+            join_with_commas(learners),
+        );
     }
 }
 
-fn record(state: &mut ClusterState, at: LogStamp, voters: String, learners: String) {
+fn append_audit_record(state: &mut ClusterState, at: LogStamp, voters: String, learners: String) {
     let detail = format!("voters {voters}; learners {learners}");
     let draft = AuditDraft {
         verb: "member.configure",
@@ -152,15 +162,15 @@ fn record(state: &mut ClusterState, at: LogStamp, voters: String, learners: Stri
 /// Records the first members in the audit log with the first command, because their own log entry has no time.
 pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
     if state.audit.count == 0 && !state.members.is_empty() {
-        let standing = |wanted| {
+        let members_in = |wanted| {
             state
                 .members
                 .iter()
                 .filter(move |(_, m)| m.standing == wanted)
                 .map(|(id, _)| id)
         };
-        let voters = list(standing(MemberState::Voter));
-        let learners = list(standing(MemberState::Joining));
-        record(state, at, voters, learners);
+        let voters = join_with_commas(members_in(MemberState::Voter));
+        let learners = join_with_commas(members_in(MemberState::Joining));
+        append_audit_record(state, at, voters, learners);
     }
 }

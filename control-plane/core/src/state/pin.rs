@@ -7,8 +7,11 @@ use super::command::{Event, Rejection};
 use super::model::ClusterState;
 use super::rejections::{locked, not_installed};
 
+/// Checks that no pin keeps the plugin from changing to `version`.
+///
 /// # Errors
 /// `PLUGIN_PINNED` when the plugin is pinned to another version than `version`.
+// RENAME: ensure_not_pinned
 pub fn not_pinned(
     state: &ClusterState,
     group: &GroupName,
@@ -30,6 +33,7 @@ pub fn not_pinned(
     }
 }
 
+/// Pins an installed plugin to `version`, or unpins it with `None`.
 pub(super) fn pin(
     state: &mut ClusterState,
     group: &GroupName,
@@ -40,13 +44,13 @@ pub(super) fn pin(
         .groups
         .get_mut(group)
         .and_then(|g| g.plugins.get_mut(plugin));
-    let present = record
+    let installed = record
         .filter(|p| p.release.is_some())
         .ok_or_else(|| not_installed(plugin, group))?;
-    if let Some(live) = &present.operation {
-        return Err(locked(live, plugin, group));
+    if let Some(operation) = &installed.operation {
+        return Err(locked(operation, plugin, group));
     }
-    present.pinned.clone_from(&version);
+    installed.pinned.clone_from(&version);
     Ok(vec![Event::Pinned {
         plugin: plugin.to_string(),
         version,

@@ -1,7 +1,8 @@
 //! Moves an operation forward: dispatches nodes, records their verdicts, passes barriers, or changes to other steps.
 //!
-//! `apply` passes no barrier before the bake is over, with too many failures, or while the operation waits for a
-//! person. A node that fails after its verification is a `Relapse`.
+//! The leader has decided each command on an earlier state. So every handler checks the decision again, and
+//! rejects it as `SUPERSEDED` if it no longer holds. In particular, no barrier passes before the bake is over,
+//! with too many failures, or while the operation waits for a person.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +13,20 @@ use kctl_shared::spec::{Failure, Grant};
 
 use super::batch;
 use super::command::{Command, Event, LogStamp, Rejection};
-use super::intervene;
+use super::intervene::{self, RollbackCause};
 use super::model::ClusterState;
 use super::operation::{
     Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict,
 };
 use super::rejections::outdated;
-use super::{churn, entities, fence};
+use super::{churn, configs, entities, fence, interning, maintenance, step_nodes};
 
 fn superseded(id: &OperationId, why: &str) -> Rejection {
     outdated(format!("operation {id}: {why}"))
 }
 
 /// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for everything below.
-pub(super) fn at_step<'a>(
+pub(super) fn operation_at_step<'a>(
     state: &'a ClusterState,
     id: &OperationId,
     step: usize,
@@ -41,7 +42,7 @@ pub(super) fn at_step<'a>(
     Ok(operation)
 }
 
-pub(super) fn edit<'a>(
+pub(super) fn operation_mut<'a>(
     state: &'a mut ClusterState,
     id: &OperationId,
 ) -> Result<&'a mut Operation, Rejection> {
@@ -51,6 +52,7 @@ pub(super) fn edit<'a>(
         .ok_or_else(|| superseded(id, "it no longer exists"))
 }
 
+/// Allows `nodes` to act in the current step, by giving them a grant.
 pub(super) fn dispatch(
     state: &mut ClusterState,
     at: LogStamp,
@@ -58,39 +60,14 @@ pub(super) fn dispatch(
     step: usize,
     nodes: Vec<NodeId>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, step)?;
+    let operation = operation_at_step(state, id, step)?;
     let current = &operation.steps[step];
 
     // Check every node before changing any, so that a rejected command leaves no trace.
     for node in &nodes {
-        let Some(entry) = current
-            .nodes
-            .get(node)
-            .filter(|entry| entry.verdict.is_none())
-        else {
-            let why = format!("node {node} is not part of this step or already has a verdict");
-            return Err(superseded(id, &why));
-        };
-        if let Some(before) = entry.dispatched_at.filter(|_| entry.grant.is_some()) {
-            let rested = at.proposed_at.since(before) >= RETRY_MS;
-            // A proof under the former grant would count for the new one, which the agent does not know yet.
-            if !(current.kind.waits_for_ever() && rested) {
-                return Err(superseded(
-                    id,
-                    &format!("node {node} was already dispatched"),
-                ));
-            }
-        }
-        if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
-            return Err(superseded(id, &format!("node {node} is held")));
-        }
+        ensure_dispatchable(state, at, id, current, node)?;
     }
-
-    if state
-        .groups
-        .get(&operation.group)
-        .is_some_and(|g| g.hold.is_some())
-    {
+    if state.is_group_held(&operation.group) {
         return Err(superseded(
             id,
             &format!("group {} is held", operation.group),
@@ -99,10 +76,10 @@ pub(super) fn dispatch(
     if operation.phase == Phase::Paused {
         return Err(superseded(id, "it is paused"));
     }
-    batch::goes_on(state, operation)?;
-    guard_order(operation, step)?;
+    batch::ensure_no_sibling_rolls_back(state, operation)?;
+    ensure_earlier_barriers_passed(operation, step)?;
 
-    let operation = edit(state, id)?;
+    let operation = operation_mut(state, id)?;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
     current.started_at.get_or_insert(at.proposed_at);
@@ -119,9 +96,40 @@ pub(super) fn dispatch(
     }])
 }
 
+fn ensure_dispatchable(
+    state: &ClusterState,
+    at: LogStamp,
+    id: &OperationId,
+    step: &Step,
+    node: &NodeId,
+) -> Result<(), Rejection> {
+    let Some(entry) = step.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
+        let why = format!("node {node} is not part of this step or already has a verdict");
+        return Err(superseded(id, &why));
+    };
+    // Only a retry may dispatch a node again. Otherwise a proof under the former grant would count for the
+    // new one, which the agent does not know yet.
+    if entry.grant.is_some()
+        && let Some(dispatched_at) = entry.dispatched_at
+    {
+        let is_retry_due =
+            step.kind.waits_for_ever() && at.proposed_at.since(dispatched_at) >= RETRY_MS;
+        if !is_retry_due {
+            return Err(superseded(
+                id,
+                &format!("node {node} was already dispatched"),
+            ));
+        }
+    }
+    if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
+        return Err(superseded(id, &format!("node {node} is held")));
+    }
+    Ok(())
+}
+
 /// Checks that the barriers of all earlier steps of the same attempt were passed. In particular, a removal changes no
 /// directive before the detach barrier, and deletes no file before the plugin has left every running worker.
-fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
+fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<(), Rejection> {
     let kind = operation.steps[step].kind;
     if Mutant::GuardOnlyAtPropose.is_planted() {
         return Ok(());
@@ -133,18 +141,18 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     if operation.kind != OperationKind::Remove {
         return Ok(());
     }
-    let ended_well = |wanted: StepKind| {
+    let has_passed = |wanted: StepKind| {
         operation.steps[..step]
             .iter()
             .rfind(|s| s.kind == wanted)
             .is_some_and(|s| s.phase == StepPhase::Done)
     };
-    let allowed = match kind {
-        StepKind::Disable => ended_well(StepKind::Detach),
-        StepKind::Purge => ended_well(StepKind::Detach) && ended_well(StepKind::Disable),
+    let is_allowed = match kind {
+        StepKind::Disable => has_passed(StepKind::Detach),
+        StepKind::Purge => has_passed(StepKind::Detach) && has_passed(StepKind::Disable),
         _ => true,
     };
-    if allowed {
+    if is_allowed {
         Ok(())
     } else {
         Err(superseded(
@@ -154,8 +162,9 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     }
 }
 
-/// Sum of the start numbers of the nodes' agents, and of the log indexes at which ephemeral nodes arrived.
-fn starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> u64 {
+/// Sums the start numbers of the nodes' agents, and the log indexes at which ephemeral nodes arrived. Both
+/// only grow, so the sum changes if any of these agents restarts or is replaced.
+fn sum_agent_starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> u64 {
     let records = nodes.filter_map(|node| state.nodes.get(node));
     records
         .flat_map(|record| [record.boot, record.arrived().unwrap_or_default().index])
@@ -163,22 +172,23 @@ fn starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> 
 }
 
 /// The command that records `verdicts` in the operation's current step; `None` if there are none.
-pub fn settled(
+pub fn settle_command(
     state: &ClusterState,
     operation: &Operation,
     verdicts: BTreeMap<NodeId, Verdict>,
 ) -> Option<Command> {
-    let starts = Some(starts(state, verdicts.keys()));
-    let id = operation.id.clone();
-    let step = operation.cursor;
-    (!verdicts.is_empty()).then_some(Command::Settle {
-        operation: id,
-        step,
+    if verdicts.is_empty() {
+        return None;
+    }
+    Some(Command::Settle {
+        operation: operation.id.clone(),
+        step: operation.cursor,
+        starts: Some(sum_agent_starts(state, verdicts.keys())),
         verdicts,
-        starts,
     })
 }
 
+/// Records the verdicts on dispatched nodes of the current step.
 pub(super) fn settle(
     state: &mut ClusterState,
     at: LogStamp,
@@ -187,7 +197,7 @@ pub(super) fn settle(
     verdicts: BTreeMap<NodeId, Verdict>,
     starts: Option<u64>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, step)?;
+    let operation = operation_at_step(state, id, step)?;
     for node in verdicts.keys() {
         match operation.steps[step].nodes.get(node) {
             Some(entry) if entry.grant.is_some() && entry.verdict.is_none() => {}
@@ -200,19 +210,20 @@ pub(super) fn settle(
         }
     }
     // If an agent has started again, its machine may have been restored to a state from before the proof.
-    if starts.is_some_and(|starts| starts != self::starts(state, verdicts.keys())) {
+    if starts.is_some_and(|sum| sum != sum_agent_starts(state, verdicts.keys())) {
         return Err(superseded(
             id,
             "an agent has started again since it reported",
         ));
     }
-    let operation = edit(state, id)?;
+
+    let operation = operation_mut(state, id)?;
     let nodes: Vec<_> = verdicts.keys().cloned().collect();
     operation.steps[step].edit(verdicts, |entry, verdict| {
         entry.verdict = Some(verdict);
         entry.finished_at = Some(at.proposed_at);
     });
-    if entities::scan_anew(operation, at, step) {
+    if entities::request_scan_if_wave_complete(operation, at, step) {
         state.generation = at.index;
     }
     Ok(vec![Event::Settled {
@@ -222,6 +233,7 @@ pub(super) fn settle(
     }])
 }
 
+/// Passes the barrier after step `from`, which moves the cursor to the next step.
 pub(super) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
@@ -230,24 +242,56 @@ pub(super) fn advance(
     summary: String,
     scanned: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, from)?;
+    let operation = operation_at_step(state, id, from)?;
+    ensure_barrier_can_pass(state, at, operation, from, scanned)?;
+
+    // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
+    let failed_nodes: Vec<_> = operation.steps[from]
+        .failed_nodes()
+        .map(|(node, _)| node.clone())
+        .collect();
+    let operation = operation_mut(state, id)?;
+    for later_step in &mut operation.steps[from + 1..] {
+        later_step
+            .nodes
+            .retain(|node, _| !failed_nodes.contains(node));
+    }
+
+    pass_barrier(operation, at, from, summary);
+    configs::begin_finishing(state, at, id);
+    state.generation = at.index;
+    Ok(vec![Event::BarrierPassed {
+        operation: id.to_owned(),
+        step: from,
+    }])
+}
+
+fn ensure_barrier_can_pass(
+    state: &ClusterState,
+    at: LogStamp,
+    operation: &Operation,
+    from: usize,
+    scanned: Option<Grant>,
+) -> Result<(), Rejection> {
+    let id = &operation.id;
     let step = &operation.steps[from];
 
-    // The state may have changed since the leader decided, so check the barrier again.
     if let Some((node, _)) = step.open_nodes().next() {
         return Err(superseded(id, &format!("node {node} has no verdict yet")));
     }
-    if churn::lacks_nodes(state, operation) {
+    if churn::has_run_out_of_nodes(state, operation) {
         return Err(superseded(id, "all its nodes have gone"));
     }
-    let failed: Vec<_> = step.failed_nodes().map(|(node, _)| node.clone()).collect();
-    if operation.stops_at(step).is_some() || (!failed.is_empty() && step.kind.waits_for_ever()) {
+    let has_failures = step.failed_nodes().next().is_some();
+    if operation.reaction_to_failures(step).is_some()
+        || (has_failures && step.kind.waits_for_ever())
+    {
         return Err(superseded(
             id,
             "too many nodes failed for the barrier to be passed",
         ));
     }
-    if operation.phase == Phase::Paused || operation.asks_after(from).is_some() {
+    if operation.phase == Phase::Paused || operation.required_approval(from).is_some() {
         return Err(superseded(id, "it is paused"));
     }
     if operation
@@ -257,16 +301,16 @@ pub(super) fn advance(
         return Err(superseded(id, "the wave has not baked for long enough"));
     }
 
-    batch::goes_on(state, operation)?;
-    if let Some(other) =
-        batch::behind(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted())
+    batch::ensure_no_sibling_rolls_back(state, operation)?;
+    if let Some(other) = batch::find_unready_sibling(state, operation)
+        && !Mutant::BatchInHalves.is_planted()
     {
         return Err(superseded(
             id,
             &format!("operation {} of the same batch is not ready yet", other.id),
         ));
     }
-    guard_order(operation, from)?;
+    ensure_earlier_barriers_passed(operation, from)?;
     fence::check(state, operation, from, scanned)?;
     if step.kind == StepKind::Attach {
         return Err(superseded(
@@ -274,23 +318,11 @@ pub(super) fn advance(
             "this step ends only with a report of the re-created entities",
         ));
     }
-
-    let operation = edit(state, id)?;
-    // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
-    for later in &mut operation.steps[from + 1..] {
-        later.nodes.retain(|node, _| !failed.contains(node));
-    }
-    pass(operation, at, from, summary);
-    super::configs::begin_finishing(state, at, id);
-    state.generation = at.index;
-    Ok(vec![Event::BarrierPassed {
-        operation: id.to_owned(),
-        step: from,
-    }])
+    Ok(())
 }
 
 /// Passes the barrier after step `from`; the caller has checked everything.
-pub(super) fn pass(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
+pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
     let step = &mut operation.steps[from];
     step.phase = StepPhase::Done;
     step.started_at.get_or_insert(at.proposed_at);
@@ -299,11 +331,12 @@ pub(super) fn pass(operation: &mut Operation, at: LogStamp, from: usize, summary
     operation.cursor = from + 1;
     match operation.current().map(|next| next.kind) {
         None => operation.applier = None,
-        Some(StepKind::Attach) => entities::hand_on(operation, at),
+        Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
         Some(_) => {}
     }
 }
 
+/// Replaces the remaining steps: by those of a rollback, or by those of a removal that starts over.
 pub(super) fn reroute(
     state: &mut ClusterState,
     at: LogStamp,
@@ -313,25 +346,16 @@ pub(super) fn reroute(
     error: Option<Failure>,
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, from)?;
+    let operation = operation_at_step(state, id, from)?;
 
-    // Following a batch's rollback takes the path of an abort, which also works for removals and paused operations.
-    let former =
-        batch::rolled_back_sibling(state, operation).filter(|_| phase == Phase::RollingBack);
-    if let (Some(former), Some(error)) = (former, &error) {
-        let aborted = former.interventions.aborted;
-        return intervene::roll_back(state, at, id, from, error.clone(), aborted, steps);
-    }
-
-    // So does a removal that does harm.
-    let is_watched_removal = operation.kind == OperationKind::Remove && operation.policy.watches();
-    if let (true, Phase::Progressing, Phase::RollingBack, Some(error)) =
-        (is_watched_removal, operation.phase, phase, &error)
+    if phase == Phase::RollingBack
+        && let Some(error) = &error
+        && let Some(cause) = find_abort_like_cause(state, operation)
     {
-        return intervene::roll_back(state, at, id, from, error.clone(), true, steps);
+        return intervene::roll_back(state, at, id, from, error.clone(), cause, steps);
     }
 
-    let allowed = match (operation.kind, phase) {
+    let is_allowed = match (operation.kind, phase) {
         (OperationKind::Remove, Phase::Progressing) => {
             operation.phase != Phase::RollingBack && !operation.is_past_return()
         }
@@ -342,7 +366,7 @@ pub(super) fn reroute(
         }
         _ => false,
     };
-    if !allowed || steps.is_empty() || steps.iter().any(Step::is_over) {
+    if !is_allowed || steps.is_empty() || steps.iter().any(Step::is_over) {
         return Err(superseded(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
@@ -350,27 +374,27 @@ pub(super) fn reroute(
     }
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
-    let members: Vec<_> = state
+    let group_nodes: Vec<_> = state
         .staying_in(&operation.group)
         .map(|(id, _)| id.clone())
         .collect();
-    super::registration::admins_first(&mut steps, &state.nodes);
-    super::interning::steps(&state.nodes, &mut steps);
+    step_nodes::put_admin_nodes_first(&mut steps, &state.nodes);
+    interning::intern_steps(&state.nodes, &mut steps);
     let operation = state
         .operations
         .get_mut(id)
         .ok_or_else(|| superseded(id, "it is gone"))?;
-    let next = turn(operation, at, from, steps);
+    let next = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
         // Include nodes that joined after the steps were expanded.
-        members
-            .iter()
-            .for_each(|node| super::registration::include(operation, &state.nodes, node));
+        for node in &group_nodes {
+            step_nodes::add_joining_node(operation, &state.nodes, node);
+        }
     }
     operation.phase = phase;
     operation.error = error.or_else(|| operation.error.take());
 
-    super::maintenance::leave_out(state, id);
+    maintenance::drop_non_staying_nodes(state, id);
     state.generation = at.index;
     Ok(vec![Event::Rerouted {
         operation: id.to_owned(),
@@ -378,9 +402,25 @@ pub(super) fn reroute(
     }])
 }
 
+/// Recognizes the two rollbacks that take the path of an abort, which also works for removals and paused
+/// operations: one that follows its batch, and that of a removal which harms the traffic.
+fn find_abort_like_cause(state: &ClusterState, operation: &Operation) -> Option<RollbackCause> {
+    if let Some(sibling) = batch::rolled_back_sibling(state, operation) {
+        return Some(if sibling.interventions.aborted {
+            RollbackCause::Abort
+        } else {
+            RollbackCause::Failure
+        });
+    }
+    let is_watched_removal = operation.kind == OperationKind::Remove
+        && operation.policy.is_watched()
+        && operation.phase == Phase::Progressing;
+    is_watched_removal.then_some(RollbackCause::Abort)
+}
+
 /// Interrupts the operation at step `from` and continues with `steps`; returns the index of the first one. Excused
 /// nodes stay excused.
-pub(super) fn turn(
+pub(super) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,
     from: usize,
@@ -411,21 +451,21 @@ pub(super) fn relapse(
     step: usize,
     failures: BTreeMap<NodeId, Failure>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = at_step(state, id, step)?;
+    let operation = operation_at_step(state, id, step)?;
     let current = &operation.steps[step];
-    let verified = |node: &NodeId| {
+    let is_verified = |node: &NodeId| {
         current
             .nodes
             .get(node)
             .is_some_and(|entry| entry.verdict == Some(Verdict::Verified))
     };
-    if current.kind.waits_for_ever() || failures.is_empty() || !failures.keys().all(verified) {
+    if current.kind.waits_for_ever() || failures.is_empty() || !failures.keys().all(is_verified) {
         return Err(superseded(
             id,
             "those nodes have not been verified in this step",
         ));
     }
-    let operation = edit(state, id)?;
+    let operation = operation_mut(state, id)?;
     let nodes: Vec<_> = failures.keys().cloned().collect();
     operation.steps[step].edit(failures, |entry, failure| {
         entry.verdict = Some(Verdict::Failed(failure));

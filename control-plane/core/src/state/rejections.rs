@@ -1,4 +1,4 @@
-//! Rejections that several commands, and the checks before them, have in common.
+//! Builds the rejections that several handlers share. The API's checks before a proposal use them too.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, PluginName};
@@ -21,9 +21,14 @@ pub fn not_installed(plugin: &PluginName, group: &GroupName) -> Rejection {
     Rejection::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
 }
 
-pub(super) fn locked(live: &OperationId, plugin: &PluginName, group: &GroupName) -> Rejection {
-    let message = format!("operation {live} holds {plugin} in group {group}");
-    Rejection::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {live} -w"))
+pub(super) fn locked(
+    lock_holder: &OperationId,
+    plugin: &PluginName,
+    group: &GroupName,
+) -> Rejection {
+    let message = format!("operation {lock_holder} holds {plugin} in group {group}");
+    Rejection::new(Code::PLUGIN_BUSY, message)
+        .hint(format!("kctl operation status {lock_holder} -w"))
 }
 
 pub(super) fn id_reused(id: &str) -> Rejection {

@@ -1,5 +1,6 @@
 //! Turns the state of a backup into the first state of a new cluster.
 //!
+//! The new cluster has another *epoch*, so agents follow it only after a person's approval.
 //! If a node differs from the restored state, its agent leaves the plugins unchanged (*held*) until there is a new
 //! decision. `node approve` reaches the agent in its spec (`supersedes`).
 
@@ -17,17 +18,19 @@ use super::model::ClusterState;
 use super::operation::Phase;
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since the backup, so its
-/// old decisions must not be carried out. `backup`: the log index of the backup. Returns the aborted operations.
+/// old decisions must not be carried out. `backup_index`: the log index of the backup. Returns the aborted operations.
+// RENAME: restore_from_backup
 pub fn restored(
     state: &mut ClusterState,
     at: LogStamp,
     epoch: u64,
     members: &BTreeMap<u64, MemberAddress>,
-    backup: u64,
+    backup_index: u64,
 ) -> Vec<OperationId> {
-    let former = state.epoch;
-    let live: Vec<OperationId> = state.live_operations().map(|o| o.id.clone()).collect();
-    for id in &live {
+    let former_epoch = state.epoch;
+    let running_operations: Vec<OperationId> =
+        state.live_operations().map(|o| o.id.clone()).collect();
+    for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.hold = None;
             operation.error = Some(Failure::new(
@@ -42,23 +45,22 @@ pub fn restored(
     for member in state.members.values_mut() {
         member.standing = MemberState::Removed;
     }
-    let founders = members.iter().map(|(id, address)| {
-        (
-            *id,
-            Member {
-                address: address.clone(),
-                standing: MemberState::Voter,
-            },
-        )
-    });
-    state.members.extend(founders);
+    for (id, address) in members {
+        let founder = Member {
+            address: address.clone(),
+            standing: MemberState::Voter,
+        };
+        state.members.insert(*id, founder);
+    }
 
-    (state.epoch, state.generation) = (epoch, at.index);
+    state.epoch = epoch;
+    state.generation = at.index;
     state.approved.clear();
 
     // Kong's configurations may be newer than the backup. Until a person decides, agents only compare them.
     for configs in state.groups.values_mut().map(|group| &mut group.configs) {
-        (configs.heal, configs.applier) = (false, None);
+        configs.heal = false;
+        configs.applier = None;
         if let Some(newest) = configs.revisions.last_mut() {
             newest.applied.get_or_insert_default();
         }
@@ -66,9 +68,9 @@ pub fn restored(
 
     let draft = AuditDraft {
         verb: "cluster.restore",
-        detail: format!("of epoch {former}, up to log index {backup}"),
+        detail: format!("of epoch {former_epoch}, up to log index {backup_index}"),
         ..AuditDraft::default()
     };
     state.audit.append(at, CONTROL_PLANE, draft);
-    live
+    running_operations
 }

@@ -1,4 +1,4 @@
-//! The key that seals the cluster's secrets, when the members have it in a file.
+//! Rotates the key that seals the cluster's secrets, when the members have that key in a file.
 //!
 //! A new key encrypts the former keys. So stored data does not change, and members need only the new key.
 
@@ -7,7 +7,8 @@ use super::model::ClusterState;
 use super::rejections::outdated;
 pub use super::stored::sealing::Sealing;
 
-/// `replaces` and `minted` say which keys the proposer saw. Data of any other key would be lost.
+/// Records a new key. The proposer saw the recorded key `replaces`, and with `minted` also a key that the
+/// cluster made itself. It has sealed only those, so data of any other key would be lost.
 pub(super) fn change(
     state: &mut ClusterState,
     sealing: Sealing,
@@ -15,12 +16,13 @@ pub(super) fn change(
     minted: bool,
 ) -> Result<Vec<Event>, Rejection> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
-    if (recorded, state.sealing_key.is_some()) != (replaces, minted) {
+    if recorded != replaces || state.sealing_key.is_some() != minted {
         return Err(outdated(
             "the cluster's sealing key has changed in the meantime",
         ));
     }
 
-    (state.sealing, state.sealing_key) = (Some(sealing), None);
+    state.sealing = Some(sealing);
+    state.sealing_key = None;
     Ok(vec![Event::SealingKeyChanged])
 }

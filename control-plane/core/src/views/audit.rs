@@ -1,4 +1,4 @@
-//! The audit log: who changed what.
+//! The view of the audit log, filtered by age, plugin and operation.
 
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 
@@ -6,19 +6,23 @@ use super::ViewSources;
 
 impl ViewSources<'_> {
     /// Records that match the request, oldest first.
-    pub fn audit(&self, asked: &AuditRequest) -> AuditResponse {
+    pub fn audit(&self, request: &AuditRequest) -> AuditResponse {
         let audit = &self.state.audit;
-        let fits = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
-        let records = audit.recent.iter().filter(|r| {
-            let young = asked.since_ms == 0 || self.now.since(r.at) <= asked.since_ms;
-            young
-                && fits(&asked.plugin, &r.subject.plugin)
-                && fits(&asked.operation, &r.subject.operation)
+        let records = audit.recent.iter().filter(|record| {
+            let is_recent = request.since_ms == 0 || self.now.since(record.at) <= request.since_ms;
+            is_recent
+                && matches_filter(&request.plugin, &record.subject.plugin)
+                && matches_filter(&request.operation, &record.subject.operation)
         });
         AuditResponse {
-            records: records.map(|r| AuditRecord::from(&**r)).collect(),
+            records: records.map(|record| AuditRecord::from(&**record)).collect(),
             count: audit.count,
             head: audit.head.to_string(),
         }
     }
+}
+
+/// An empty filter matches everything.
+fn matches_filter(filter: &str, value: &str) -> bool {
+    filter.is_empty() || filter == value
 }

@@ -1,4 +1,7 @@
-//! Views of uncaught plugin errors and of other harm, with the command that undoes the change before them.
+//! Adds uncaught plugin errors and other harm to the view of a node.
+//!
+//! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for harm,
+//! the view suggests a command that undoes kctl's last change before it.
 
 use kctl_shared::attention::{UNDO, group_flag};
 use kctl_shared::codes::Code;
@@ -10,18 +13,33 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
 use super::ViewSources;
-use crate::rollout::traffic::witness::Witness;
-use crate::rollout::traffic::{self, code_of, later};
+use crate::rollout::traffic::later;
+use crate::rollout::traffic::lua_errors::{code_of, plugin_errors};
+use crate::rollout::traffic::node_traffic::NodeTraffic;
 use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
 
 /// Milliseconds by which the time of an error may be off: agents sample their logs, and clocks differ.
-const MARGIN_MS: u64 = 3_000;
-/// Agents report errors that go on more often than this many milliseconds.
-const REPORTED_MS: u64 = 8_000;
-/// New workers that have not had an error within so many milliseconds count as free of it.
-const RELOADED_MS: u64 = 1_000;
+const CLOCK_MARGIN_MS: u64 = 3_000;
+/// An agent reports an ongoing error more often than this.
+const REPORT_INTERVAL_MS: u64 = 8_000;
+/// New workers that have not had an error for this long count as free of it.
+const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;
+
+/// A change that kctl made in a group.
+struct PastChange {
+    at: Timestamp,
+    /// `None` if the change itself took something back.
+    undo_command: Option<String>,
+}
+
+impl PastChange {
+    fn new(at: Timestamp, undo_to: Option<u32>, command: Option<String>) -> Self {
+        let undo_command = if undo_to.is_some() { None } else { command };
+        Self { at, undo_command }
+    }
+}
 
 impl ViewSources<'_> {
     /// Adds the errors of the releases that the node runs to its view.
@@ -36,7 +54,9 @@ impl ViewSources<'_> {
             .traffic
             .as_ref()
             .and_then(|traffic| traffic.unreadable.as_ref());
-        if let Some(why) = unreadable.filter(|_| !status.plugins.is_empty()) {
+        if let Some(why) = unreadable
+            && !status.plugins.is_empty()
+        {
             let message =
                 format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
             view.conditions.push(v1::Condition {
@@ -45,21 +65,22 @@ impl ViewSources<'_> {
             });
         }
 
-        for error in traffic::errors(status) {
-            let managed = status
+        let Some(record) = self.state.groups.get(group) else {
+            return;
+        };
+        for error in plugin_errors(status) {
+            let managed_plugin = status
                 .plugins
                 .iter()
                 .find(|(name, _)| name.as_str() == error.plugin);
-            let loaded = managed.and_then(|(_, plugin)| plugin.loaded.as_ref());
-            let Some(record) = self.state.groups.get(group) else {
-                return;
-            };
+            let loaded = managed_plugin.and_then(|(_, plugin)| plugin.loaded.as_ref());
+            // Agents also report the errors of former releases. For an unmanaged plugin, both sides are `None`.
             if loaded.map(|release| release.digest) != error.release {
                 continue;
             }
 
-            let began = self.ongoing_since(node, group, error);
-            let managed = managed.map(|(name, _)| name);
+            let began_at = self.ongoing_since(node, group, error);
+            let managed_plugin = managed_plugin.map(|(name, _)| name);
             view.errors.push(v1::PluginErrorView {
                 plugin: error.plugin.clone(),
                 version: loaded
@@ -68,22 +89,22 @@ impl ViewSources<'_> {
                 message: error.message(),
                 count: error.count,
                 is_exit: error.is_exit,
-                ongoing: began.is_some(),
-                fix: began
-                    .and_then(|at| self.undo(group, record, managed, error, at))
+                ongoing: began_at.is_some(),
+                fix: began_at
+                    .and_then(|at| self.suggest_fix(group, record, managed_plugin, error, at))
                     .unwrap_or_default(),
             });
-            if began.is_some() {
-                mark(view, error);
+            if began_at.is_some() {
+                mark_as_throwing(view, error);
             }
         }
     }
 
     /// Adds what else harms the node's clients.
     pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
-        for harm in later::harm(self.state, self.fleet, node, self.now) {
+        for harm in later::find_harm(self.state, self.fleet, node, self.now) {
             let undo = self
-                .undo_last(group)
+                .suggest_undo_of_last_change(group)
                 .map(|command| format!("{UNDO}{command}"))
                 .unwrap_or_default();
             view.conditions.push(v1::Condition {
@@ -94,7 +115,7 @@ impl ViewSources<'_> {
     }
 
     /// The command that undoes the group's last change, if that is recent and was not undone.
-    fn undo_last(&self, name: &GroupName) -> Option<String> {
+    fn suggest_undo_of_last_change(&self, name: &GroupName) -> Option<String> {
         let group = self.state.groups.get(name)?;
         if let Some(operation) = self.state.live_operations().find(|o| o.group == *name) {
             return (operation.phase != Phase::RollingBack)
@@ -102,25 +123,29 @@ impl ViewSources<'_> {
         }
 
         let flag = group_flag(name.as_str());
-        let failed = later::restored_at(self.state, name, 0).map(|at| (at, None, None));
-        let configured = group
-            .configs
-            .newest()
-            .map(|r| (r.at, r.undo_to, Some(format!("kctl config undo{flag}"))));
-        let installed = group.history.iter().filter_map(|(plugin, history)| {
-            history.last().map(|last| {
-                (
-                    last.at,
-                    last.undo_to,
-                    undo_plugin(plugin.as_str(), history, &flag),
-                )
-            })
-        });
-        let (at, undo_to, command) = installed
-            .chain(configured)
-            .chain(failed)
-            .max_by_key(|(at, ..)| *at)?;
-        command.filter(|_| undo_to.is_none() && self.now.since(at) < later::AFTER_CHANGE_MS)
+        let mut changes = Vec::new();
+        for (plugin, history) in &group.history {
+            if let Some(last) = history.last() {
+                let command = format_plugin_undo(plugin.as_str(), history, &flag);
+                changes.push(PastChange::new(last.at, last.undo_to, command));
+            }
+        }
+        if let Some(revision) = group.configs.newest() {
+            let command = Some(format!("kctl config undo{flag}"));
+            changes.push(PastChange::new(revision.at, revision.undo_to, command));
+        }
+        if let Some(at) = later::find_last_revert(self.state, name, 0) {
+            changes.push(PastChange {
+                at,
+                undo_command: None,
+            });
+        }
+
+        let last_change = changes.into_iter().max_by_key(|change| change.at)?;
+        if self.now.since(last_change.at) >= later::AFTER_CHANGE_MS {
+            return None;
+        }
+        last_change.undo_command
     }
 
     /// When the errors began, unless they have ended: by time, with a change of configurations, a rollback or a reload.
@@ -131,70 +156,80 @@ impl ViewSources<'_> {
         error: &LuaError,
     ) -> Option<Timestamp> {
         let (first, latest) = error.ongoing?;
-        let is_cured = self
-            .state
-            .groups
-            .get(group)?
-            .configs
-            .newest()
-            .is_some_and(|change| {
-                first < change.at
-                    && change.applied.is_some()
-                    && self.now.since(latest.max(change.at)) > REPORTED_MS
-            });
-
-        let is_over = Witness::of(self.fleet, node).is_some_and(|witness| {
-            let restored = later::restored_at(self.state, group, witness.traffic.config_delay_ms);
-            let has_ended = |at: Timestamp, wait_ms| {
-                witness.time(latest) <= at && at.plus_ms(wait_ms) <= self.now
-            };
-            restored.is_some_and(|at| has_ended(at, 0))
-                || witness
-                    .history
-                    .reloads()
-                    .next()
-                    .is_some_and(|at| has_ended(at, RELOADED_MS))
+        let newest_revision = self.state.groups.get(group)?.configs.newest();
+        let has_ended_with_revision = newest_revision.is_some_and(|revision| {
+            let quiet_ms = self.now.since(latest.max(revision.at));
+            first < revision.at && revision.applied.is_some() && quiet_ms > REPORT_INTERVAL_MS
         });
-        (!is_cured && !is_over).then_some(first)
+        if has_ended_with_revision || self.has_reverted_or_reloaded_since(node, group, latest) {
+            return None;
+        }
+        Some(first)
     }
 
-    /// The command that undoes kctl's last change of the plugin or its configurations before `began`.
-    fn undo(
+    /// Whether a rollback or a reload has taken effect since `node_time`, which is on the node's clock.
+    fn has_reverted_or_reloaded_since(
+        &self,
+        node: &NodeId,
+        group: &GroupName,
+        node_time: Timestamp,
+    ) -> bool {
+        let Some(traffic) = NodeTraffic::of(self.fleet, node) else {
+            return false;
+        };
+        let since = traffic.leader_time(node_time);
+        let last_revert =
+            later::find_last_revert(self.state, group, traffic.report.config_delay_ms);
+        let last_reload = traffic.history.reloads().next();
+        last_revert.is_some_and(|at| since <= at && at <= self.now)
+            || last_reload
+                .is_some_and(|at| since <= at && at.plus_ms(CLEAN_AFTER_RELOAD_MS) <= self.now)
+    }
+
+    /// The command that undoes kctl's last change of the plugin or its configurations before `began_at`.
+    fn suggest_fix(
         &self,
         name: &GroupName,
         group: &Group,
-        managed: Option<&PluginName>,
+        managed_plugin: Option<&PluginName>,
         error: &LuaError,
-        began: Timestamp,
+        began_at: Timestamp,
     ) -> Option<String> {
-        if let Some(operation) = managed.and_then(|plugin| self.state.operation_on(name, plugin)) {
-            let brings_it = operation.kind != OperationKind::Remove
+        if let Some(operation) =
+            managed_plugin.and_then(|plugin| self.state.operation_on(name, plugin))
+        {
+            let installs_faulty_release = operation.kind != OperationKind::Remove
                 && operation.phase != Phase::RollingBack
                 && Some(operation.release) == error.release;
             return Some(format!(
                 "kctl operation {} {}",
-                if brings_it { "abort" } else { "status -w" },
+                if installs_faulty_release {
+                    "abort"
+                } else {
+                    "status -w"
+                },
                 operation.id
             ));
         }
 
         let flag = group_flag(name.as_str());
-        let history = managed
+        let history = managed_plugin
             .and_then(|plugin| group.history.get(plugin))
             .map_or(&[][..], Vec::as_slice);
-        let configured = group
+        // Blame the last revision before the error, if it configures the plugin and is newer than its release.
+        let suspect_revision = group
             .configs
             .revisions
             .iter()
             .rev()
-            .find(|revision| revision.at <= began.plus_ms(MARGIN_MS));
-        let configured = configured.filter(|revision| {
+            .find(|revision| revision.at <= began_at.plus_ms(CLOCK_MARGIN_MS));
+        let suspect_revision = suspect_revision.filter(|revision| {
             revision.plugins.contains(&error.plugin)
                 && history
                     .last()
                     .is_none_or(|install| install.at < revision.at)
         });
-        if let Some(revision) = configured {
+        if let Some(revision) = suspect_revision {
             return Some(match revision.number {
                 // Undoing an undo would restore what was taken back.
                 _ if revision.undo_to.is_some() => format!("kctl config history{flag}"),
@@ -204,13 +239,14 @@ impl ViewSources<'_> {
             });
         }
 
-        undo_plugin(&error.plugin, history, &flag)
+        format_plugin_undo(&error.plugin, history, &flag)
     }
 }
 
 /// The command that takes back the last change of a plugin. `flag` names its group.
-fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String> {
+fn format_plugin_undo(plugin: &str, history: &[Revision], flag: &str) -> Option<String> {
     let (last, earlier) = history.split_last()?;
+    // A first install has no release to return to.
     let can_undo = last.is_removal() || earlier.last().is_some_and(|former| !former.is_removal());
     let target = match &last.target {
         Target::AllNodes => " --all-nodes".into(),
@@ -226,7 +262,7 @@ fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String>
 }
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.
-fn mark(view: &mut v1::NodeView, error: &LuaError) {
+fn mark_as_throwing(view: &mut v1::NodeView, error: &LuaError) {
     let what = if error.is_exit {
         "exit"
     } else {
@@ -243,6 +279,8 @@ fn mark(view: &mut v1::NodeView, error: &LuaError) {
         .iter_mut()
         .find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
     {
-        (plugin.state, plugin.code, plugin.message) = ("throwing".into(), code.into(), message);
+        plugin.state = "throwing".into();
+        plugin.code = code.into();
+        plugin.message = message;
     }
 }

@@ -1,4 +1,4 @@
-//! Containers whose Kong did not start because of a plugin.
+//! The view of a group's containers whose Kong did not start because of a plugin.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::name::GroupName;
@@ -7,7 +7,8 @@ use kctl_shared::proto::v1;
 use super::ViewSources;
 
 impl ViewSources<'_> {
-    /// Leaves out the releases that the group no longer has: the next start gets others.
+    /// Lists the failed starts, except those with a release that the group no longer has: the next start of
+    /// such a container gets another release.
     pub(super) fn failed_starts(&self, group: &GroupName) -> Vec<v1::FailedStartView> {
         let starts = self
             .fleet
@@ -15,9 +16,11 @@ impl ViewSources<'_> {
             .current(self.now)
             .filter(|(_, start)| start.group == *group);
         let views = starts.filter_map(|(node, start)| {
-            let version = start
-                .release
-                .map_or(Some(""), |release| self.version_in_use(group, release))?;
+            let version = match start.release {
+                Some(release) => self.version_in_use(group, release)?,
+                // kctl does not manage the plugin.
+                None => "",
+            };
             Some(v1::FailedStartView {
                 node: node.to_string(),
                 kong_version: start.kong_version.clone(),
@@ -31,24 +34,17 @@ impl ViewSources<'_> {
 
     /// The version of a release that the group has installed or is installing.
     fn version_in_use(&self, group: &GroupName, release: Digest) -> Option<&str> {
-        let is_used = self
-            .state
-            .groups
-            .get(group)?
-            .plugins
-            .values()
-            .any(|plugin| {
-                let operation = plugin
-                    .operation
-                    .as_ref()
-                    .and_then(|id| self.state.operations.get(id));
-                plugin.release == Some(release)
-                    || operation.is_some_and(|operation| operation.release == release)
-            });
-        self.state
-            .releases
-            .get(&release)
-            .filter(|_| is_used)
-            .map(|release| release.version.as_str())
+        let plugins = &self.state.groups.get(group)?.plugins;
+        let is_used = plugins.values().any(|plugin| {
+            let incoming_release = self
+                .state
+                .running_operation(plugin)
+                .map(|operation| operation.release);
+            plugin.release == Some(release) || incoming_release == Some(release)
+        });
+        if !is_used {
+            return None;
+        }
+        Some(&self.state.releases.get(&release)?.version)
     }
 }

@@ -1,4 +1,4 @@
-//! The history of a plugin in a group.
+//! The view of a plugin's history in a group: one revision for each successful operation.
 
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
@@ -18,12 +18,12 @@ impl ViewSources<'_> {
         revisions
             .into_iter()
             .flatten()
-            .map(|r| view(group, plugin, r))
+            .map(|revision| revision_view(group, plugin, revision))
             .collect()
     }
 }
 
-fn view(group: &GroupName, plugin: &PluginName, revision: &Revision) -> v1::RevisionView {
+fn revision_view(group: &GroupName, plugin: &PluginName, revision: &Revision) -> v1::RevisionView {
     let what = if revision.undo_to.is_some() {
         "undo"
     } else {

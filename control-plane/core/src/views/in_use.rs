@@ -12,41 +12,52 @@ use super::ViewSources;
 /// Names of the plugins in use, by database.
 pub type PluginsInUse<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-pub fn by_database<'a>(s: &ViewSources<'a>) -> PluginsInUse<'a> {
-    let mut used = PluginsInUse::new();
-    for report in s.fleet.reports.values() {
+pub fn collect_by_database<'a>(sources: &ViewSources<'a>) -> PluginsInUse<'a> {
+    let mut plugins_in_use = PluginsInUse::new();
+    for report in sources.fleet.reports.values() {
         let kong = &report.status.kong;
         if !kong.in_use.is_empty() && !kong.datastore.is_empty() {
-            used.entry(&kong.datastore)
+            plugins_in_use
+                .entry(&kong.datastore)
                 .or_default()
                 .extend(kong.in_use.iter().map(String::as_str));
         }
     }
-    used
+    plugins_in_use
 }
 
 /// The condition that the node's agent would report if it had an Admin API to ask.
-pub fn missing(used: &PluginsInUse<'_>, status: &NodeStatus) -> Option<Condition> {
+pub fn find_missing(plugins_in_use: &PluginsInUse<'_>, status: &NodeStatus) -> Option<Condition> {
     let kong = &status.kong;
-    let blind = kong.state == KongState::Running && !kong.has_admin_api;
-    let used = used.get(kong.datastore.as_str()).filter(|_| blind)?;
-    let ours = status
+    if kong.state != KongState::Running || kong.has_admin_api {
+        return None;
+    }
+    let plugins_in_use = plugins_in_use.get(kong.datastore.as_str())?;
+
+    let managed_plugins = status
         .plugins
         .iter()
         .filter(|(_, p)| p.stage == Stage::Enabled)
         .map(|(name, _)| name.as_str());
-    let found = status
+    let unmanaged_plugins = status
         .found
         .iter()
         .filter(|f| f.loaded)
         .map(|f| f.plugin.as_str());
-    let has: BTreeSet<&str> = ours.chain(found).collect();
-    let lacks: Vec<&str> = used.difference(&has).copied().collect();
+    let loaded_plugins: BTreeSet<&str> = managed_plugins.chain(unmanaged_plugins).collect();
+    let missing_plugins: Vec<&str> = plugins_in_use
+        .difference(&loaded_plugins)
+        .copied()
+        .collect();
+    if missing_plugins.is_empty() {
+        return None;
+    }
+
     let message = format!(
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
-        lacks.join(", ")
+        missing_plugins.join(", ")
     );
-    (!lacks.is_empty()).then(|| Condition {
+    Some(Condition {
         code: Code::IN_USE_NOT_ENABLED.into(),
         message,
     })

@@ -1,11 +1,12 @@
-//! The policy of an operation, and how people intervened in it.
+//! Parts of an operation's view: its policy, the interventions of people, and the nodes and
+//! configurations that it went on without.
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1;
 
 use crate::state::operation::{Operation, Policy, StepKind};
 
-pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
+pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     v1::RolloutView {
         waves: policy.waves.clone(),
@@ -31,17 +32,20 @@ pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
     }
 }
 
-pub(super) fn excused(operation: &Operation) -> Vec<v1::ExcuseView> {
-    let excused = operation.interventions.excused.iter();
-    let view = |(node, excuse): (&_, &crate::state::operation::Excuse)| v1::ExcuseView {
-        node: kctl_shared::name::NodeId::to_string(node),
-        reason: excuse.reason.clone(),
-        created_at: Some(excuse.at.to_proto()),
-    };
-    excused.map(view).collect()
+pub(super) fn excuse_views(operation: &Operation) -> Vec<v1::ExcuseView> {
+    operation
+        .interventions
+        .excused
+        .iter()
+        .map(|(node, excuse)| v1::ExcuseView {
+            node: node.to_string(),
+            reason: excuse.reason.clone(),
+            created_at: Some(excuse.at.to_proto()),
+        })
+        .collect()
 }
 
-pub(super) fn notes(operation: &Operation) -> Vec<v1::NoteView> {
+pub(super) fn note_views(operation: &Operation) -> Vec<v1::NoteView> {
     let notes = operation
         .interventions
         .notes
@@ -59,18 +63,22 @@ pub(super) fn notes(operation: &Operation) -> Vec<v1::NoteView> {
     notes.collect()
 }
 
-pub(super) fn refused(operation: &Operation) -> Vec<v1::RefusedEntityView> {
-    let view = |(id, why): (&String, &kctl_shared::spec::Failure)| v1::RefusedEntityView {
-        id: id.clone(),
-        what: operation.entities.get(id).cloned().unwrap_or_default(),
-        code: why.code.to_string(),
-        message: why.message.clone(),
-    };
-    operation.refused.iter().map(view).collect()
+/// The plugin configurations that Kong rejected, with its messages.
+pub(super) fn refused_entity_views(operation: &Operation) -> Vec<v1::RefusedEntityView> {
+    operation
+        .refused
+        .iter()
+        .map(|(id, refusal)| v1::RefusedEntityView {
+            id: id.clone(),
+            what: operation.entities.get(id).cloned().unwrap_or_default(),
+            code: refusal.code.to_string(),
+            message: refusal.message.clone(),
+        })
+        .collect()
 }
 
 /// Code and message for a node that a step of this kind went on without, because its Kong was down.
-pub(super) fn deferred(operation: &Operation, kind: StepKind) -> (String, String) {
+pub(super) fn describe_deferral(operation: &Operation, kind: StepKind) -> (String, String) {
     let Operation {
         plugin,
         version,

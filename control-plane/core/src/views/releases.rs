@@ -1,4 +1,4 @@
-//! The releases of a plugin in the catalogue.
+//! The view of a plugin's releases in the catalogue, with their signatures.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::state::model::Release;
 impl ViewSources<'_> {
     /// Releases of the plugin, oldest first.
     pub fn releases(&self, plugin: &PluginName) -> Vec<v1::ReleaseView> {
-        let keys = self
+        let accepted_keys = self
             .state
             .groups
             .values()
@@ -27,16 +27,17 @@ impl ViewSources<'_> {
         releases.sort_by_key(|release| release.registered_at);
         releases
             .into_iter()
-            .map(|release| view(release, &keys))
+            .map(|release| release_view(release, &accepted_keys))
             .collect()
     }
 }
 
-fn view(release: &Release, keys: &BTreeSet<String>) -> v1::ReleaseView {
+fn release_view(release: &Release, accepted_keys: &BTreeSet<String>) -> v1::ReleaseView {
     let Release { plugin, digest, .. } = release;
     let mut signatures: Vec<String> = release.signatures.iter().cloned().collect();
+    // Signatures by a key that some group accepts come first.
     signatures.sort_by_cached_key(|text| {
-        signature::check(keys, [text.as_str()], plugin, digest).is_err()
+        signature::check(accepted_keys, [text.as_str()], plugin, digest).is_err()
     });
     v1::ReleaseView {
         plugin: plugin.to_string(),

@@ -1,21 +1,49 @@
-//! What clients get from the former release and from the new one, side by side.
+//! Shows what clients get from the former release and from the new one, side by side.
+//!
+//! The new side is the traffic of the changed nodes since each loaded the release. The old side is the
+//! traffic of the other nodes during the same time. If no other node is left, it is the changed nodes'
+//! own traffic from before.
 
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History};
 
 use super::ViewSources;
-use crate::rollout::traffic::release::Rollout;
+use crate::rollout::traffic::node_traffic::NodeTraffic;
+use crate::rollout::traffic::release::ReleaseTraffic;
 use crate::rollout::traffic::verdict;
-use crate::rollout::traffic::witness::Witness;
 use crate::state::operation::{Operation, OperationKind, Phase};
 
-/// The steps of a chart, and the milliseconds of each.
-const STEPS: u64 = 10;
-const STEP_MS: u64 = 3_000;
+/// How many steps a chart has.
+const CHART_STEPS: u64 = 10;
+const CHART_STEP_MS: u64 = 3_000;
+/// Latency is only an estimate, so it is rounded down to a multiple of this.
+const LATENCY_RESOLUTION_MS: u64 = 10;
+
+/// The traffic of one node from some time on.
+struct Sample<'a> {
+    history: History<'a>,
+    from: Timestamp,
+}
+
+impl Sample<'_> {
+    fn counts(&self) -> Counts {
+        self.history.since(self.from)
+    }
+
+    /// The same node's baseline, which ends where this sample begins.
+    fn baseline(&self) -> Self {
+        let length_ms = verdict::measure_baseline(self.history, self.from).ms;
+        Self {
+            history: self.history.up_to(self.from),
+            from: self.from.minus_ms(length_ms),
+        }
+    }
+}
 
 impl ViewSources<'_> {
-    /// The old side and the new one, from the first reload of an install or upgrade until it ends or rolls back.
+    /// The old side and the new one, from the first reload of an install or upgrade until it ends or
+    /// rolls back.
     pub(super) fn traffic(
         &self,
         operation: &Operation,
@@ -25,80 +53,91 @@ impl ViewSources<'_> {
         {
             return None;
         }
-        let rollout = Rollout::of(self.state, self.fleet, operation, self.now);
-        let changed: Vec<_> = rollout
-            .changed
+        let changed_nodes =
+            ReleaseTraffic::new(self.state, self.fleet, operation, self.now).changed;
+        let new_samples: Vec<_> = changed_nodes
             .iter()
             .filter(|(node, _)| !operation.has_departed(node))
+            .map(|(_, node)| Sample {
+                history: node.traffic.history,
+                from: node.loaded_at,
+            })
             .collect();
-        let began = changed.iter().map(|(_, (_, at))| *at).min()?;
-        let new: Vec<_> = changed
-            .iter()
-            .map(|(_, (witness, at))| (witness.history, *at))
-            .collect();
+        let first_reload = new_samples.iter().map(|sample| sample.from).min()?;
 
-        let unchanged = self
+        let old_samples: Vec<_> = self
             .state
             .staying_in(&operation.group)
-            .filter(|(node, _)| !rollout.changed.contains_key(node));
-        let old: Vec<_> = unchanged
-            .filter_map(|(node, _)| Some((Witness::of(self.fleet, node)?.history, began)))
+            .filter(|(node, _)| !changed_nodes.contains_key(node))
+            .filter_map(|(node, _)| NodeTraffic::of(self.fleet, node))
+            .map(|traffic| Sample {
+                history: traffic.history,
+                from: first_reload,
+            })
             .collect();
-        let old = if old.is_empty() {
-            let pasts = new
-                .iter()
-                .map(|(node, at)| (node.up_to(*at), at.minus_ms(verdict::past(*node, *at).ms)));
+        let old_side = if old_samples.is_empty() {
+            let baselines: Vec<_> = new_samples.iter().map(Sample::baseline).collect();
             v1::TrafficView {
                 nodes: 0,
-                ..self.side(&pasts.collect::<Vec<_>>())
+                ..build_side(&baselines, self.now)
             }
         } else {
-            self.side(&old)
+            build_side(&old_samples, self.now)
         };
-        Some((old, self.side(&new)))
+        Some((old_side, build_side(&new_samples, self.now)))
     }
+}
 
-    /// `nodes`: each with the time from which it counts.
-    fn side(&self, nodes: &[(History<'_>, Timestamp)]) -> v1::TrafficView {
-        let all: Counts = nodes.iter().map(|(node, from)| node.since(*from)).sum();
-        let weighed = |(node, from): &(History<'_>, Timestamp)| {
-            let requests = node.since(*from).requests.max(1) as f64;
-            Some((verdict::request_time(*node, *from)? * requests, requests))
-        };
-        let time = nodes
-            .iter()
-            .filter_map(weighed)
-            .reduce(|a, b| (a.0 + b.0, a.1 + b.1));
+fn build_side(samples: &[Sample<'_>], now: Timestamp) -> v1::TrafficView {
+    let total: Counts = samples.iter().map(Sample::counts).sum();
+    v1::TrafficView {
+        nodes: u32::try_from(samples.len()).unwrap_or(u32::MAX),
+        requests: total.requests,
+        answers: total.answers(),
+        client_errors: total.client_errors,
+        server_errors: total.server_errors,
+        time_ms: mean_latency_ms(samples),
+        errors: total.lua_errors,
+        crashes: total.crashes,
+        steps: build_chart(samples, now),
+    }
+}
 
-        // Whole steps, so that the chart does not flicker.
-        let end = Timestamp(self.now.0 - self.now.0 % STEP_MS);
-        let step = |age: u64| {
-            let times = end.minus_ms((age + 1) * STEP_MS)..end.minus_ms(age * STEP_MS);
-            let Counts {
-                requests,
-                client_errors,
-                server_errors,
-                ..
-            } = nodes
-                .iter()
-                .map(|(node, from)| node.spread(times.start.max(*from)..times.end))
-                .sum();
-            v1::TrafficStep {
-                requests,
-                client_errors,
-                server_errors,
-            }
-        };
-        v1::TrafficView {
-            nodes: u32::try_from(nodes.len()).unwrap_or(u32::MAX),
-            requests: all.requests,
-            answers: all.answers(),
-            client_errors: all.client_errors,
-            server_errors: all.server_errors,
-            time_ms: time.map(|(sum, requests)| (sum / requests) as u64 / 10 * 10),
-            errors: all.lua_errors,
-            crashes: all.crashes,
-            steps: (0..STEPS).rev().map(step).collect(),
+/// The mean over the nodes that measure latency, weighted by their requests.
+fn mean_latency_ms(samples: &[Sample<'_>]) -> Option<u64> {
+    let mut total_ms = 0.0;
+    let mut total_requests = 0.0;
+    for sample in samples {
+        if let Some(latency_ms) = verdict::estimate_latency_ms(sample.history, sample.from) {
+            let requests = sample.counts().requests.max(1) as f64;
+            total_ms += latency_ms * requests;
+            total_requests += requests;
         }
     }
+    if total_requests == 0.0 {
+        return None;
+    }
+    let mean_ms = (total_ms / total_requests) as u64;
+    Some(mean_ms - mean_ms % LATENCY_RESOLUTION_MS)
+}
+
+/// Builds the steps of the chart, oldest first.
+fn build_chart(samples: &[Sample<'_>], now: Timestamp) -> Vec<v1::TrafficStep> {
+    // End on a whole step, so that the chart does not flicker.
+    let chart_end = Timestamp(now.0 - now.0 % CHART_STEP_MS);
+    let mut steps = Vec::new();
+    for age in (0..CHART_STEPS).rev() {
+        let end = chart_end.minus_ms(age * CHART_STEP_MS);
+        let start = end.minus_ms(CHART_STEP_MS);
+        let counts: Counts = samples
+            .iter()
+            .map(|sample| sample.history.spread(start.max(sample.from)..end))
+            .sum();
+        steps.push(v1::TrafficStep {
+            requests: counts.requests,
+            client_errors: counts.client_errors,
+            server_errors: counts.server_errors,
+        });
+    }
+    steps
 }

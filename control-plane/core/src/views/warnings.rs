@@ -1,4 +1,5 @@
-//! What a person should know before an operation changes anything.
+//! Words the warnings that a person should see before an operation changes anything. Each `warn_of_`
+//! function returns one sentence, or `None` if its case does not apply.
 
 use std::collections::BTreeSet;
 
@@ -21,80 +22,99 @@ impl ViewSources<'_> {
         nodes.retain(|node| {
             !operation.phase.has_ended() && !operation.interventions.excused.contains_key(node)
         });
-        let is_silent = |node: &&NodeId| {
-            matches!(
-                self.fleet.liveness(node, self.now),
-                Liveness::Suspect | Liveness::Lost
-            )
-        };
-        let silent: Vec<_> = nodes.iter().filter(is_silent).map(NodeId::as_str).collect();
 
+        let mut warnings = Vec::from_iter(self.warn_of_silent_nodes(operation, &nodes));
+        warnings.extend(nodes.iter().filter_map(|node| self.warn_of_clone(node)));
+        warnings.extend(self.warn_of_unchecked_traffic(operation));
+        warnings.extend(self.warn_of_unchecked_configs(operation, &nodes));
+        if let Some(release) = self.state.releases.get(&operation.release) {
+            warnings.extend(self.skipping_nodes(operation, release.runtime()));
+        }
+        warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
+        warnings.extend(self.warn_of_unrestored_configs(operation));
+        warnings
+    }
+
+    fn warn_of_silent_nodes(
+        &self,
+        operation: &Operation,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<String> {
+        let silent_nodes: Vec<_> = nodes
+            .iter()
+            .filter(|node| {
+                matches!(
+                    self.fleet.liveness(node, self.now),
+                    Liveness::Suspect | Liveness::Lost
+                )
+            })
+            .map(NodeId::as_str)
+            .collect();
+        let first = silent_nodes.first()?;
+
+        // An operation that has not started has no id that a command could use.
         let id = if self.state.operations.contains_key(&operation.id) {
             &operation.id
         } else {
             &OperationId::new("ID")
         };
-        let then = match operation.kind {
+        let how_long = match operation.kind {
             OperationKind::Remove => "without a time limit".into(),
             _ => format!(
                 "for {} s, then counts that as a failure",
                 operation.policy.node_deadline_ms / 1000
             ),
         };
-        let lost = silent.first().map(|first| {
-            format!(
-                "{}: the agent does not report (NODE_LOST). The {} waits {then}. To go on without the node once it has \
-                 started: kctl operation excuse {id} --node {first} -m REASON",
-                names(&silent),
-                operation.kind.as_str()
-            )
-        });
+        Some(format!(
+            "{}: the agent does not report (NODE_LOST). The {} waits {how_long}. To go on without the node once it has \
+             started: kctl operation excuse {id} --node {first} -m REASON",
+            names(&silent_nodes),
+            operation.kind.as_str()
+        ))
+    }
 
-        let cloned = nodes
-            .iter()
-            .filter(|node| self.fleet.is_cloned(node, self.now));
-        let cloned = cloned.map(|node| {
-            format!(
-                "{}. Stop one of them: kctl explain {}",
-                clones::message(node),
-                clones::CODE
-            )
-        });
-        let is_unchecked =
-            operation.kind != OperationKind::Remove && self.state.feature_level < Level::THREE;
-        let unchecked = is_unchecked.then(|| {
-            "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status"
-                .to_owned()
-        });
-        let configs = self.unchecked_configs(operation, &nodes);
-        let release = self.state.releases.get(&operation.release);
-        let skipping =
-            release.and_then(|release| self.skipping_nodes(operation, release.runtime()));
-        let takeover = self.replaced_servers(operation, &nodes);
-        lost.into_iter()
-            .chain(cloned)
-            .chain(unchecked)
-            .chain(configs)
-            .chain(skipping)
-            .chain(takeover)
-            .chain(self.unrestored_configs(operation))
-            .collect()
+    fn warn_of_clone(&self, node: &NodeId) -> Option<String> {
+        if !self.fleet.is_cloned(node, self.now) {
+            return None;
+        }
+        Some(format!(
+            "{}. Stop one of them: kctl explain {}",
+            clones::message(node),
+            clones::CODE
+        ))
+    }
+
+    fn warn_of_unchecked_traffic(&self, operation: &Operation) -> Option<String> {
+        if operation.kind == OperationKind::Remove || self.state.feature_level >= Level::THREE {
+            return None;
+        }
+        let warning = "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status";
+        Some(warning.to_owned())
     }
 
     /// Without a database, people take their own configurations out before a removal, so kctl has no copy of them.
-    fn unrestored_configs(&self, operation: &Operation) -> Option<String> {
+    fn warn_of_unrestored_configs(&self, operation: &Operation) -> Option<String> {
         let undoes_removal = operation.undo_to.is_some() && operation.previous.is_none();
         let has_database = self
             .state
             .nodes_of(&operation.group)
             .any(|(_, node)| !node.facts.datastore.is_empty());
-        (undoes_removal && !has_database && !self.state.configures_files(&operation.group)).then(|| {
-format!("kctl does not write the configuration of these nodes, so it restores only the code of {}; add the plugin's configurations again", operation.plugin)
-})
+        if !undoes_removal || has_database || self.state.configures_files(&operation.group) {
+            return None;
+        }
+        Some(format!(
+            "kctl does not write the configuration of these nodes, so it restores only the code of {}; add the plugin's configurations again",
+            operation.plugin
+        ))
     }
 
-    /// A server that Kong started is a child of its first worker, so kctl cannot keep it for the other old workers.
-    fn replaced_servers(&self, operation: &Operation, nodes: &BTreeSet<NodeId>) -> Option<String> {
+    /// Warns if kctl takes over a plugin in Go. A plugin server that Kong started is a child of its first
+    /// worker, so kctl cannot keep it for the other old workers.
+    fn warn_of_replaced_servers(
+        &self,
+        operation: &Operation,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<String> {
         let plugin = &operation.plugin;
         let has_server = |node: &&NodeId| {
             self.fleet.status(node).is_some_and(|status| {
@@ -121,15 +141,20 @@ format!("kctl does not write the configuration of these nodes, so it restores on
     }
 
     /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.
+    // RENAME: warn_of_skipped_plugin
     pub fn skipping_nodes(&self, operation: &Operation, runtime: Runtime) -> Option<String> {
-        let skips = |node: &&NodeId| {
+        let would_skip_plugin = |node: &&NodeId| {
             self.fleet.reports.get(*node).is_some_and(|report| {
                 report.status.kong.role != KongRole::ControlPlane
                     && runtime.is_skipped_when_down(report.kong_version())
             })
         };
         let nodes = operation.nodes();
-        let nodes: Vec<_> = nodes.iter().filter(skips).map(NodeId::as_str).collect();
+        let nodes: Vec<_> = nodes
+            .iter()
+            .filter(would_skip_plugin)
+            .map(NodeId::as_str)
+            .collect();
 
         (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
             format!(
@@ -141,11 +166,15 @@ format!("kctl does not write the configuration of these nodes, so it restores on
     }
 
     /// Agents read the configurations in a database through the Admin API of a running Kong.
-    fn unchecked_configs(&self, operation: &Operation, nodes: &BTreeSet<NodeId>) -> Option<String> {
+    fn warn_of_unchecked_configs(
+        &self,
+        operation: &Operation,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<String> {
         let facts = nodes
             .iter()
             .filter_map(|id| Some((id, &self.state.nodes.get(id)?.facts)));
-        let mut on_database = facts
+        let mut database_nodes = facts
             .filter(|(_, facts)| !facts.datastore.is_empty())
             .peekable();
         let is_down = |id| {
@@ -154,10 +183,10 @@ format!("kctl does not write the configuration of these nodes, so it restores on
                 .is_some_and(|status| status.kong.state == KongState::Down)
         };
 
-        let is_due = operation.kind == OperationKind::Upgrade
+        let needs_check = operation.kind == OperationKind::Upgrade
             && !operation.force_config
-            && on_database.peek().is_some();
-        (is_due && on_database.all(|(id, facts)| !facts.has_admin_api || is_down(id))).then(|| {
+            && database_nodes.peek().is_some();
+        (needs_check && database_nodes.all(|(id, facts)| !facts.has_admin_api || is_down(id))).then(|| {
             format!(
                 "no node has a running Admin API, so the configurations of {} are not checked against the new schema (NO_ADMIN_API)",
                 operation.plugin

@@ -1,6 +1,6 @@
 //! Rollouts while Kong cannot reach its database.
 
-use kctl_core::rollout::traffic::verdict::past;
+use kctl_core::rollout::traffic::verdict::measure_baseline;
 use kctl_core::state::operation::{Phase, Policy};
 use kctl_shared::codes::Code;
 use kctl_shared::time::Timestamp;
@@ -120,6 +120,6 @@ fn a_release_is_compared_with_the_time_before_a_long_outage() {
         );
     }
 
-    let before = past(timeline.ending_at(timeline.until), timeline.until);
+    let before = measure_baseline(timeline.ending_at(timeline.until), timeline.until);
     assert_eq!(before.successes * 1_000 / before.ms, served.successes);
 }

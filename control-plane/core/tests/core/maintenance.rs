@@ -3,7 +3,7 @@
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::fleet::{RejectReason, stranger};
 use kctl_core::state::Command;
-use kctl_core::state::maintenance::{GroupChange, NodeChange, is_behind};
+use kctl_core::state::maintenance::{GroupChange, NodeChange, has_outdated_state};
 use kctl_core::state::model::Node;
 use kctl_core::state::operation::{OperationKind, Phase, StepKind, Verdict};
 use kctl_shared::name::NodeId;
@@ -712,8 +712,8 @@ fn an_agent_with_a_restored_old_state_is_detected() {
     };
     world.run_until("verified anywhere", |w| verified(w).is_some());
     let (id, grant) = verified(&world).unwrap();
-    assert!(!is_behind(&world.state, &id, grant.index));
-    assert!(is_behind(&world.state, &id, grant.index - 1));
+    assert!(!has_outdated_state(&world.state, &id, grant.index));
+    assert!(has_outdated_state(&world.state, &id, grant.index - 1));
     let nonce = world.state.nodes[&id].nonce.clone();
     world
         .change_node(
@@ -726,7 +726,7 @@ fn an_agent_with_a_restored_old_state_is_detected() {
         )
         .unwrap();
     assert!(
-        !is_behind(&world.state, &id, 0),
+        !has_outdated_state(&world.state, &id, 0),
         "after the approval it is accepted"
     );
     world.heal();

@@ -119,7 +119,7 @@ fn a_complete_or_needless_watch_holds_nothing_up() {
             w.waits_for(WATCHING) || w.phase().has_ended()
         });
         assert_eq!(
-            (world.phase(), summary::of(world.operation())),
+            (world.phase(), summary::extract_latest(world.operation())),
             (Phase::Succeeded, checked)
         );
     }
@@ -206,7 +206,7 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     world.freeze(0);
     world.run_until("the end", |w| w.phase().has_ended());
     assert_eq!(
-        summary::of(world.operation()),
+        summary::extract_latest(world.operation()),
         "not checked on n0 (no report from the agent)"
     );
 }
@@ -331,7 +331,7 @@ fn the_summary_names_what_was_not_measured() {
     (1..NODES).for_each(|n| world.serves(n, answers(10, 0, 0), answers(10, 0, 0)));
     world.heal();
     assert_eq!(
-        summary::of(world.operation()),
+        summary::extract_latest(world.operation()),
         "400 requests, no errors; status codes not measured on n0 (no readable access log); \
          time not measured on n0 (no Status or Admin API)"
     );

@@ -217,7 +217,7 @@ impl Rollout {
             node: self.history(node),
             at,
             from: at,
-            others: &others,
+            peers: &others,
         })
     }
 
@@ -439,7 +439,7 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
             node: hung.ending_at(hung.until),
             at,
             from: at,
-            others: &others,
+            peers: &others,
         });
         assert!(
             findings
@@ -474,7 +474,7 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
                 node: rollout.history(0),
                 at,
                 from: at,
-                others: &[],
+                peers: &[],
             });
             assert_eq!(findings, [], "seed {seed}, {lead_ms} ms before");
         }
@@ -511,12 +511,12 @@ fn cold_caches_on_two_nodes_are_no_finding() {
         node,
         at,
         from: at,
-        others: &[],
+        peers: &[],
     };
     assert_eq!(judge(alone)[0].certainty, Certainty::Suspected);
     assert_eq!(
         judge(Change {
-            others: &[other],
+            peers: &[other],
             ..alone
         }),
         []

@@ -12,7 +12,7 @@ use kctl_core::state::model::{NodeFacts, Release, Target};
 use kctl_core::state::operation::{
     Operation, OperationKind, Phase, Policy, Step, StepKind, StepPhase,
 };
-use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants, no_conflict};
+use kctl_core::state::{ClusterState, Command, LogStamp, apply, ensure_no_conflict, invariants};
 use kctl_core::views::ViewSources;
 use kctl_shared::audit::verify;
 use kctl_shared::codes::Code;
@@ -470,7 +470,7 @@ impl World {
             nginx: Vec::new(),
         };
         state.releases.insert(digest, release);
-        no_conflict(&state, &group(), &digest, &[])
+        ensure_no_conflict(&state, &group(), &digest, &[])
             .err()
             .map(|fault| fault.code.to_string())
     }

@@ -1,155 +1,182 @@
-//! Harm that shows outside of a watch: crashes and growing memory at any time, 5xx and slow requests soon after a change.
+//! Finds harm outside of a watch, for `kctl status` and for the urgency of an undo.
+//!
+//! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after a
+//! change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::duration;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::plural::count;
+use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Growth, History};
 
-use super::verdict::{self, Certainty, Change, Harm};
-use super::witness::Witness;
+use super::node_traffic::NodeTraffic;
+use super::verdict::{self, Change, Harm};
 use crate::rollout::fleet::Fleet;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Accepted, Phase};
 
-/// For so many milliseconds after a change, a node is compared with the time before it.
+/// For this long after a change, a node is compared with the time before it.
 pub const AFTER_CHANGE_MS: u64 = 600_000;
-/// Answers since the latest change stand for the present, up to so many milliseconds.
-const PRESENT_MS: u64 = 30_000;
-/// A crash is shown for so many milliseconds, unless Kong reloads.
-const CRASH_MS: u64 = 300_000;
+/// Older answers say nothing about the present.
+const MAX_ANSWER_AGE_MS: u64 = 30_000;
+/// A crash is shown for this long, unless Kong reloads.
+const MAX_CRASH_AGE_MS: u64 = 300_000;
+const MIB: u64 = 1 << 20;
 
-/// What harms the node's clients now.
-pub fn harm(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> Vec<Failure> {
-    let group = state
-        .nodes
-        .get(node)
-        .and_then(|record| state.groups.get_key_value(&record.group));
-    let (Some(witness), Some((name, group))) = (Witness::of(fleet, node), group) else {
+/// Finds what harms the node's clients now.
+pub fn find_harm(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    now: Timestamp,
+) -> Vec<Failure> {
+    let Some(traffic) = NodeTraffic::of(fleet, node) else {
         return Vec::new();
     };
-    let history = witness.history;
-    let mut found = Vec::new();
+    let Some((group_name, group)) = state
+        .nodes
+        .get(node)
+        .and_then(|record| state.groups.get_key_value(&record.group))
+    else {
+        return Vec::new();
+    };
 
     // What came before the latest reload or rollback says nothing about the present.
-    let restored = restored_at(state, name, witness.traffic.config_delay_ms);
-    let present = history.reloads().next().max(restored).unwrap_or_default();
-    let from = present.max(now.minus_ms(CRASH_MS));
-    if let crashes @ 1.. = history.since(from).crashes {
-        let workers = count(crashes, "worker");
-        let last = &witness.traffic.last_crash;
-        let message =
-            format!("{workers} of Kong crashed in the last minutes; the last one exited {last}");
-        found.push(Failure::new(Code::WORKERS_CRASH, message));
-    }
-    if !witness.is_fresh(now) {
-        return found;
-    }
+    let last_reload = traffic.history.reloads().next();
+    let last_revert = find_last_revert(state, group_name, traffic.report.config_delay_ms);
+    let relevant_from = last_reload.max(last_revert).unwrap_or_default();
 
-    found.extend(
-        history
-            .growth()
-            .map(|growth| Failure::new(Code::MEMORY_GROWS, grown(growth))),
-    );
-    found.extend(rises(state, group, history, present, now));
-    found
+    let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
+    if traffic.is_fresh(now) {
+        if let Some(growth) = traffic.history.growth() {
+            harms.push(Failure::new(Code::MEMORY_GROWS, describe_growth(growth)));
+        }
+        harms.extend(find_rises(
+            state,
+            group,
+            traffic.history,
+            relevant_from,
+            now,
+        ));
+    }
+    harms
 }
 
-/// Since when a node serves without the group's latest change that was taken back. `delay_ms`: its delay for configurations.
-pub(crate) fn restored_at(
+/// Finds when the group's latest rollback or undo of configurations took effect on a node whose
+/// workers need `config_delay_ms` to get a configuration.
+pub(crate) fn find_last_revert(
     state: &ClusterState,
     group: &GroupName,
-    delay_ms: u64,
+    config_delay_ms: u64,
 ) -> Option<Timestamp> {
-    let undo = state
-        .groups
-        .get(group)?
-        .configs
-        .newest()
-        .filter(|revision| revision.undo_to.is_some());
-    let undone = undo
+    let newest_revision = state.groups.get(group)?.configs.newest();
+    let configs_undone_at = newest_revision
+        .filter(|revision| revision.undo_to.is_some())
         .and_then(|revision| revision.watch.as_ref()?.written_at)
-        .map(|written| written.plus_ms(delay_ms));
-    let failed = state
+        .map(|written_at| written_at.plus_ms(config_delay_ms));
+    let rolled_back_at = state
         .operations
         .values()
-        .filter(|o| o.group == *group && o.phase != Phase::Succeeded);
-    failed
+        .filter(|operation| operation.group == *group && operation.phase != Phase::Succeeded)
         .filter_map(|operation| operation.finished_at)
-        .max()
-        .max(undone)
+        .max();
+    rolled_back_at.max(configs_undone_at)
 }
 
-pub(super) fn grown(Growth { from, to, ms }: Growth) -> String {
+pub(super) fn describe_growth(growth: Growth) -> String {
     format!(
         "the workers' memory keeps growing: from {} to {} MiB in {}",
-        from >> 20,
-        to >> 20,
-        duration(ms)
+        growth.from / MIB,
+        growth.to / MIB,
+        duration(growth.ms)
     )
 }
 
-/// A later change would hide the harm of an earlier one, so each recent change is a baseline.
-fn rises(
+fn find_crashes(
+    traffic: &NodeTraffic<'_>,
+    relevant_from: Timestamp,
+    now: Timestamp,
+) -> Option<Failure> {
+    let from = relevant_from.max(now.minus_ms(MAX_CRASH_AGE_MS));
+    let crashes = traffic.history.since(from).crashes;
+    if crashes == 0 {
+        return None;
+    }
+    let workers = plural::count(crashes, "worker");
+    let how = &traffic.report.last_crash;
+    let message =
+        format!("{workers} of Kong crashed in the last minutes; the last one exited {how}");
+    Some(Failure::new(Code::WORKERS_CRASH, message))
+}
+
+/// Finds clear rises of 5xx and of latency, at most one for each code.
+fn find_rises(
     state: &ClusterState,
     group: &Group,
     node: History<'_>,
-    present: Timestamp,
+    relevant_from: Timestamp,
     now: Timestamp,
 ) -> Vec<Failure> {
-    let is_recent = |at: &Timestamp| now.since(*at) < AFTER_CHANGE_MS;
-    let revisions = group
-        .configs
-        .revisions
-        .iter()
-        .rev()
-        .map(|revision| revision.at);
-    let changes: Vec<_> = node
-        .reloads()
-        .take_while(is_recent)
-        .chain(revisions.take_while(is_recent))
-        .collect();
-    let from = changes
-        .iter()
-        .copied()
-        .fold(present.max(now.minus_ms(PRESENT_MS)), Timestamp::max);
-    let is_slow_on_purpose = || {
-        let recent = group
-            .history
-            .values()
-            .filter_map(|all| all.last())
-            .filter(|change| is_recent(&change.at));
-        let operations = recent
-            .map(|change| &change.operation)
-            .chain(group.plugins.values().flat_map(|p| &p.operation));
-        operations
-            .filter_map(|id| state.operations.get(id))
-            .any(|o| o.policy.accept.contains(&Accepted::Slower))
-    };
+    let changes = list_recent_changes(group, node, now);
+    let last_change = changes.iter().copied().max().unwrap_or_default();
+    let from = relevant_from
+        .max(last_change)
+        .max(now.minus_ms(MAX_ANSWER_AGE_MS));
 
-    let mut found: Vec<Failure> = Vec::new();
+    // Compare the present with the time before each change. The baseline of the last one alone would
+    // already contain the harm of an earlier one.
+    let mut rises: Vec<Failure> = Vec::new();
     for at in changes {
         for finding in verdict::judge(Change {
             node,
             at,
             from,
-            others: &[],
+            peers: &[],
         }) {
             let is_shown = match finding.harm {
                 Harm::ServerErrors | Harm::UpstreamErrors => true,
-                Harm::Slowness => !is_slow_on_purpose(),
+                Harm::Slowness => !is_slowness_accepted(state, group, now),
                 Harm::Crashes | Harm::Throws | Harm::Rejections => false,
             };
             let code = finding.harm.code();
-            if is_shown
-                && finding.certainty == Certainty::Clear
-                && found.iter().all(|known| known.code != code)
-            {
-                found.push(Failure::new(code, finding.figures));
+            if is_shown && finding.is_clear() && rises.iter().all(|rise| rise.code != code) {
+                rises.push(Failure::new(code, finding.figures));
             }
         }
     }
-    found
+    rises
+}
+
+/// Lists the times of recent reloads, then those of recent revisions, each newest first.
+fn list_recent_changes(group: &Group, node: History<'_>, now: Timestamp) -> Vec<Timestamp> {
+    let reloads = node.reloads().take_while(|at| is_recent(*at, now));
+    let revisions = group
+        .configs
+        .revisions
+        .iter()
+        .rev()
+        .map(|revision| revision.at)
+        .take_while(|at| is_recent(*at, now));
+    reloads.chain(revisions).collect()
+}
+
+/// Whether a recent or running operation of the group has `--accept slower`.
+fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> bool {
+    let recent_operations = group
+        .history
+        .values()
+        .filter_map(|revisions| revisions.last())
+        .filter(|revision| is_recent(revision.at, now))
+        .map(|revision| &revision.operation);
+    let running_operations = group.plugins.values().flat_map(|plugin| &plugin.operation);
+    recent_operations
+        .chain(running_operations)
+        .filter_map(|id| state.operations.get(id))
+        .any(|operation| operation.policy.accept.contains(&Accepted::Slower))
+}
+
+fn is_recent(changed_at: Timestamp, now: Timestamp) -> bool {
+    now.since(changed_at) < AFTER_CHANGE_MS
 }

@@ -1,4 +1,7 @@
-//! What the nodes of an install or upgrade show of the new release.
+//! Judges the traffic of each node that has loaded the release of an install or upgrade.
+//!
+//! [`ReleaseTraffic`] finds out when each node loaded the release, chooses the *peers* that the node is
+//! compared with, and applies `--accept` to the findings. [`super::wave`] acts on the result.
 
 use std::collections::BTreeMap;
 
@@ -8,105 +11,110 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::WATCH_MS;
 
-use super::is_judged_elsewhere;
+use super::node_traffic::NodeTraffic;
 use super::verdict::{Certainty, Finding, Harm};
-use super::witness::Witness;
+use super::watch::PeerCandidates;
+use crate::rollout::PlanningRound;
 use crate::rollout::fleet::Fleet;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Accepted, Operation, StepKind};
+use crate::state::operation::{Accepted, NodeStep, Operation, Step, StepKind};
 
-/// The nodes of the operation's group, by whether they have got the release.
-pub(crate) struct Rollout<'a> {
+/// The traffic of the operation's group, divided by whether the nodes have the release.
+pub(crate) struct ReleaseTraffic<'a> {
     state: &'a ClusterState,
     operation: &'a Operation,
-    /// With the time at which each loaded it.
-    pub changed: BTreeMap<&'a NodeId, (Witness<'a>, Timestamp)>,
-    /// Some of the nodes that are not dispatched yet and have traffic.
-    unchanged: Vec<Witness<'a>>,
-    /// Some of the nodes of earlier waves that have traffic.
-    earlier: Vec<Witness<'a>>,
+    pub changed: BTreeMap<&'a NodeId, ChangedNode<'a>>,
+    peer_candidates: PeerCandidates<NodeTraffic<'a>>,
 }
 
-impl<'a> Rollout<'a> {
-    pub fn of(
+/// A node that has loaded the release.
+#[derive(Clone, Copy)]
+pub(crate) struct ChangedNode<'a> {
+    pub traffic: NodeTraffic<'a>,
+    pub loaded_at: Timestamp,
+}
+
+impl<'a> ChangedNode<'a> {
+    /// Returns `None` if the node has not loaded the release yet, or has no measurements.
+    fn new(fleet: &'a Fleet, node: &NodeId, entry: &NodeStep) -> Option<Self> {
+        let traffic = NodeTraffic::of(fleet, node)?;
+        let dispatched_at = entry.dispatched_at?;
+        // Reloads come newest first, so this is the first one after the dispatch.
+        let first_reload = traffic
+            .history
+            .reloads()
+            .take_while(|at| *at >= dispatched_at)
+            .last();
+        Some(Self {
+            traffic,
+            loaded_at: first_reload.or(entry.finished_at)?,
+        })
+    }
+}
+
+impl<'a> ReleaseTraffic<'a> {
+    pub fn new(
         state: &'a ClusterState,
         fleet: &'a Fleet,
         operation: &'a Operation,
         now: Timestamp,
     ) -> Self {
-        // The first dispatch counts: a retry finds the release loaded.
-        let mut dispatched = BTreeMap::new();
-        for (node, entry) in operation
-            .steps
+        let dispatches = find_first_dispatches(operation);
+        let changed = dispatches
             .iter()
-            .filter(|s| s.kind == StepKind::Enable)
-            .flat_map(|s| s.entries())
-        {
-            if let Some(at) = entry.dispatched_at {
-                dispatched.entry(node).or_insert((at, entry.finished_at));
-            }
-        }
-        let loaded =
-            |(node, (dispatched, finished)): (&&'a NodeId, &(Timestamp, Option<Timestamp>))| {
-                let witness = Witness::of(fleet, node)?;
-                let reload = witness
-                    .history
-                    .reloads()
-                    .take_while(|at| at >= dispatched)
-                    .last();
-                Some((*node, (witness, reload.or(*finished)?)))
-            };
+            .filter_map(|(node, entry)| Some((*node, ChangedNode::new(fleet, node, entry)?)))
+            .collect();
 
-        let group = || state.nodes_of(&operation.group).map(|(node, _)| node);
-        let is_earlier = |node: &&NodeId| {
-            dispatched.contains_key(node)
+        let group_nodes = || state.nodes_of(&operation.group).map(|(node, _)| node);
+        let unchanged = group_nodes().filter(|node| !dispatches.contains_key(node));
+        let of_earlier_waves = group_nodes().filter(|node| {
+            dispatches.contains_key(node)
                 && operation
                     .current()
                     .is_some_and(|step| !step.nodes.contains_key(*node))
+        });
+        let peer_candidates = PeerCandidates {
+            unchanged: NodeTraffic::select_peers(fleet, unchanged, now),
+            of_earlier_waves: NodeTraffic::select_peers(fleet, of_earlier_waves, now),
         };
         Self {
             state,
             operation,
-            changed: dispatched.iter().filter_map(loaded).collect(),
-            unchanged: Witness::with_traffic(
-                fleet,
-                group().filter(|node| !dispatched.contains_key(node)),
-                now,
-            ),
-            earlier: Witness::with_traffic(fleet, group().filter(is_earlier), now),
+            changed,
+            peer_candidates,
         }
     }
 
-    /// What is or may be worse on the node since it loaded the release, gravest first. The release's own errors are not among it.
-    pub fn findings(&self, node: &NodeId) -> Vec<Finding> {
-        let Some((witness, at)) = self.changed.get(node) else {
+    pub fn of_round(round: &PlanningRound<'a>) -> Self {
+        Self::new(round.state, round.fleet, round.operation, round.now)
+    }
+
+    /// Finds what is or may be worse on the node since it loaded the release, gravest first. The
+    /// release's own Lua errors are not included: [`super::wave`] reads them from the node's watch.
+    pub fn judge(&self, node: &NodeId) -> Vec<Finding> {
+        let Some(ChangedNode { traffic, loaded_at }) = self.changed.get(node) else {
             return Vec::new();
         };
-        let group = &self.operation.group;
-        let others = self.others(node);
-        let mut findings = witness.findings(self.state, *at, others, |error| {
-            !is_judged_elsewhere(self.state, group, error)
-        });
-        // A node that has passed its wave is not failed on its past alone.
-        if others.is_empty() && !self.is_current(node) {
-            for rise in findings
-                .iter_mut()
-                .filter(|f| !matches!(f.harm, Harm::Crashes | Harm::Throws))
-            {
-                rise.certainty = rise.certainty.min(Certainty::Suspected);
+        let peers = self.peers_of(node);
+        let mut findings = traffic.judge(self.state, &self.operation.group, *loaded_at, peers);
+
+        // Without peers, an upstream's outage looks like harm. So a rise over its own baseline alone
+        // does not fail a node that has passed its wave.
+        if peers.is_empty() && !self.is_in_current_wave(node) {
+            for finding in &mut findings {
+                if !matches!(finding.harm, Harm::Crashes | Harm::Throws) {
+                    finding.certainty = finding.certainty.min(Certainty::Suspected);
+                }
             }
         }
         findings
     }
 
-    /// The failure of a node where the release clearly does harm of a kind that `counts`.
-    pub fn failure(&self, node: &NodeId, counts: fn(Harm) -> bool) -> Option<Failure> {
-        let fails = |finding: &Finding| {
-            finding.certainty == Certainty::Clear
-                && counts(finding.harm)
-                && !self.accepts(finding.harm)
-        };
-        let Finding { harm, figures, .. } = self.findings(node).into_iter().find(fails)?;
+    /// Turns the gravest clear harm that `is_relevant` and not accepted into the node's failure.
+    pub fn find_failure(&self, node: &NodeId, is_relevant: fn(Harm) -> bool) -> Option<Failure> {
+        let Finding { harm, figures, .. } = self.judge(node).into_iter().find(|finding| {
+            finding.is_clear() && is_relevant(finding.harm) && !self.is_accepted(finding.harm)
+        })?;
 
         let Operation {
             plugin,
@@ -114,63 +122,76 @@ impl<'a> Rollout<'a> {
             release,
             ..
         } = self.operation;
-        let (witness, at) = self.changed.get(node)?;
-        let logs = witness.log_line(*at, |line| line.release == Some(*release));
-        let option = Accepted::of(harm)
-            .map(|rise| format!("; if that is intended, add --accept {}", rise.as_str()));
-        Some(Failure::new(
-            harm.code(),
-            format!(
-                "with {plugin} {version}, {figures}{logs}{}",
-                option.unwrap_or_default()
-            ),
-        ))
+        let ChangedNode { traffic, loaded_at } = self.changed.get(node)?;
+        let log_quote = traffic.quote_log(*loaded_at, |line| line.release == Some(*release));
+        let hint = match accept_option_for(harm) {
+            Some(option) => format!("; if that is intended, add --accept {}", option.as_str()),
+            None => String::new(),
+        };
+        let message = format!("with {plugin} {version}, {figures}{log_quote}{hint}");
+        Some(Failure::new(harm.code(), message))
     }
 
-    /// Whether a watch of `watched_ms` is too short to tell if the release does harm on the node. The comparison ends at the
-    /// last report of the other nodes. So the watch waits until a silent node reports again or drops out of the comparison.
-    pub fn is_in_doubt(&self, node: &NodeId, watched_ms: u64) -> bool {
-        let Some((_, at)) = self.changed.get(node) else {
+    /// Whether more evidence could turn a finding into a failure of the node.
+    pub fn is_harm_suspected(&self, node: &NodeId) -> bool {
+        self.judge(node)
+            .iter()
+            .any(|finding| finding.is_suspected() && !self.is_accepted(finding.harm))
+    }
+
+    /// Whether the reports of a peer end before a full watch of the node does.
+    pub fn has_lagging_peer(&self, node: &NodeId) -> bool {
+        let Some(changed) = self.changed.get(node) else {
             return false;
         };
-        let lags = |other: &Witness<'_>| other.history.until < at.plus_ms(WATCH_MS);
-        (watched_ms < WATCH_MS || self.others(node).iter().any(lags))
-            && self
-                .findings(node)
-                .iter()
-                .any(|f| f.certainty == Certainty::Suspected && !self.accepts(f.harm))
+        let watch_end = changed.loaded_at.plus_ms(WATCH_MS);
+        self.peers_of(node)
+            .iter()
+            .any(|peer| peer.history.until < watch_end)
     }
 
-    /// The nodes to compare with. In the last wave, the nodes of earlier waves stand in for unchanged ones.
-    fn others(&self, node: &NodeId) -> &[Witness<'a>] {
-        match self.unchanged.as_slice() {
-            _ if Mutant::PeersIgnored.is_planted() => &[],
-            [] if self.is_current(node) => &self.earlier,
-            unchanged => unchanged,
+    fn peers_of(&self, node: &NodeId) -> &[NodeTraffic<'a>] {
+        if Mutant::PeersIgnored.is_planted() {
+            return &[];
         }
+        self.peer_candidates.choose(self.is_in_current_wave(node))
     }
 
-    fn is_current(&self, node: &NodeId) -> bool {
+    fn is_in_current_wave(&self, node: &NodeId) -> bool {
         self.operation
             .current()
             .is_some_and(|step| step.nodes.contains_key(node))
     }
 
-    /// An undo restores what people knew, with its 4xx and its time.
-    fn accepts(&self, harm: Harm) -> bool {
-        let Operation {
-            policy, undo_to, ..
-        } = self.operation;
-        Accepted::of(harm).is_some_and(|rise| undo_to.is_some() || policy.accept.contains(&rise))
+    fn is_accepted(&self, harm: Harm) -> bool {
+        // An undo restores a release that people know, with its 4xx and its latency.
+        let is_undo = self.operation.undo_to.is_some();
+        accept_option_for(harm)
+            .is_some_and(|option| is_undo || self.operation.policy.accept.contains(&option))
     }
 }
 
-impl Accepted {
-    fn of(harm: Harm) -> Option<Self> {
-        match harm {
-            Harm::Rejections => Some(Self::Rejections),
-            Harm::Slowness => Some(Self::Slower),
-            Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
+/// Finds the entry with which each node was first told to enable the release. A retry does not count,
+/// because it finds the release loaded.
+fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> {
+    let waves = operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Enable);
+    let mut dispatches = BTreeMap::new();
+    for (node, entry) in waves.flat_map(Step::entries) {
+        if entry.dispatched_at.is_some() {
+            dispatches.entry(node).or_insert(entry);
         }
+    }
+    dispatches
+}
+
+/// The value of `--accept` that allows this harm, if there is one.
+fn accept_option_for(harm: Harm) -> Option<Accepted> {
+    match harm {
+        Harm::Rejections => Some(Accepted::Rejections),
+        Harm::Slowness => Some(Accepted::Slower),
+        Harm::Crashes | Harm::Throws | Harm::ServerErrors | Harm::UpstreamErrors => None,
     }
 }

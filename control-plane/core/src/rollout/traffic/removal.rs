@@ -1,6 +1,9 @@
-//! Watches a removal. Other plugins may need what the removed one did, so it is aborted if they throw or workers crash.
+//! Watches the traffic during a removal: briefly after the plugin's configurations are deleted, and
+//! after each wave that drops the plugin.
 //!
-//! More 4xx or 5xx and another time are what a removal is often for. Its summary only reports them.
+//! Other plugins may need what the removed one did. So the leader aborts the removal if they begin to
+//! throw errors, or if workers crash. Other statuses and another latency are often what a removal is
+//! for, so its summary only reports them.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -9,117 +12,126 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::verdict::{Certainty, Finding, Harm};
-use super::witness::Witness;
-use super::{LATER_WAVE_MS, is_judged_elsewhere};
+use super::node_traffic::{JudgedNode, NodeTraffic};
+use super::verdict::{Finding, Harm};
+use super::watch::BRIEF_WATCH_MS;
 use crate::rollout::{PlanningRound, WaitingOn, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
-use crate::state::operation::{OperationKind, Phase, Step, StepKind, TrafficCheck};
+use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
 
-/// When the removal began to take something away, while it is watched and can still be aborted.
-pub(super) fn began(round: &PlanningRound<'_>) -> Option<Timestamp> {
-    let operation = round.operation;
+/// When the removal began to take something away. Returns `None` unless the operation is a removal
+/// that is watched and can still be aborted.
+pub(super) fn watched_since(operation: &Operation) -> Option<Timestamp> {
     let is_watched = operation.kind == OperationKind::Remove
         && operation.policy.traffic == TrafficCheck::Enforce
         && operation.phase == Phase::Progressing
         && !operation.is_past_return();
-    let takes = |step: &&Step| step.kind == StepKind::Disable || !operation.entities.is_empty();
+    if !is_watched {
+        return None;
+    }
+    // Without entities to delete, nothing changes before the first wave.
     operation
         .steps
         .iter()
-        .filter(takes)
+        .filter(|step| step.kind == StepKind::Disable || !operation.entities.is_empty())
         .find_map(|step| step.started_at)
-        .filter(|_| is_watched)
 }
 
-/// What is or may be worse on each node since `began`.
-pub(super) fn findings<'a>(
+/// Judges every node against its own baseline. There are no peers, because the deletion of a
+/// configuration reaches all nodes at once.
+pub(super) fn judge_nodes<'a>(
     round: &PlanningRound<'a>,
-    began: Timestamp,
-) -> Vec<(Witness<'a>, Vec<Finding>)> {
-    let state = round.state;
+    changed_at: Timestamp,
+) -> Vec<JudgedNode<'a>> {
     let group = &round.operation.group;
-    let judged = |witness: Witness<'a>| {
-        (
-            witness,
-            witness.findings(state, began, &[], |error| {
-                !is_judged_elsewhere(state, group, error)
-            }),
-        )
-    };
-    Witness::serving(state, round.fleet, group)
+    NodeTraffic::of_serving_nodes(round.state, round.fleet, group)
         .into_iter()
-        .map(judged)
+        .map(|traffic| JudgedNode {
+            traffic,
+            changed_at,
+            findings: traffic.judge(round.state, group, changed_at, &[]),
+        })
         .collect()
 }
 
-/// The command that aborts the removal, if it does harm.
-pub(in crate::rollout) fn stop(round: &PlanningRound<'_>) -> Option<Command> {
+/// Plans the abort of the removal, if it does harm.
+pub(in crate::rollout) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
-    let began = began(round).filter(|_| !Mutant::HarmfulRemovalGoesOn.is_planted())?;
-    let aborts = |f: &Finding| {
-        f.certainty == Certainty::Clear && matches!(f.harm, Harm::Crashes | Harm::Throws)
-    };
-    let (node, finding) = findings(round, began)
+    let changed_at = watched_since(operation)?;
+    if Mutant::HarmfulRemovalGoesOn.is_planted() {
+        return None;
+    }
+    let (node, finding) = judge_nodes(round, changed_at)
         .into_iter()
-        .find_map(|(w, all)| Some((w.node, all.into_iter().find(aborts)?)))?;
+        .find_map(|judged| {
+            let finding = judged.findings.into_iter().find(is_reason_to_abort)?;
+            Some((judged.traffic.node, finding))
+        })?;
 
+    let steps = runbook::compensate_removal(round.state, operation);
+    if steps.is_empty() || batch::sibling_past_return(round.state, operation).is_some() {
+        return None;
+    }
     let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);
-    let steps = runbook::compensation(round.state, operation);
     let error = Failure::new(finding.harm.code(), message);
-    (!steps.is_empty() && batch::past_return(round.state, operation).is_none())
-        .then(|| round.reroute(Phase::RollingBack, Some(error), steps))
+    Some(round.reroute_command(Phase::RollingBack, Some(error), steps))
 }
 
-/// Why detaching waits: a node with traffic has not served enough requests without the configurations, which Kong has not had
-/// since `deleted`.
-pub(in crate::rollout) fn after_detach(
+fn is_reason_to_abort(finding: &Finding) -> bool {
+    finding.is_clear() && matches!(finding.harm, Harm::Crashes | Harm::Throws)
+}
+
+/// Returns the wait for a busy node that has not served enough requests without the configurations.
+pub(in crate::rollout) fn check_watch_after_detach(
     round: &PlanningRound<'_>,
-    deleted: Timestamp,
+    deleted_at: Timestamp,
 ) -> Option<WaitingOn> {
-    let began = began(round).filter(|_| !round.operation.entities.is_empty())?;
-    let nodes = Witness::serving(round.state, round.fleet, &round.operation.group);
-    let open =
-        |w: &&Witness<'_>| is_open(round, w, began, deleted.plus_ms(w.traffic.config_delay_ms));
-    nodes
-        .iter()
-        .find(open)
-        .map(|witness| watching(round, witness.node, deleted))
+    let changed_at = watched_since(round.operation)?;
+    if round.operation.entities.is_empty() {
+        return None;
+    }
+    for traffic in NodeTraffic::of_serving_nodes(round.state, round.fleet, &round.operation.group) {
+        let effective_at = deleted_at.plus_ms(traffic.report.config_delay_ms);
+        if is_watch_open(&traffic, changed_at, effective_at, round.now) {
+            return Some(waiting_on_traffic(round, traffic.node, deleted_at));
+        }
+    }
+    None
 }
 
-/// Why a wave waits: one of its nodes has traffic, and has not served enough requests without the plugin.
-pub(super) fn after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
-    began(round).filter(|_| wave.kind == StepKind::Disable)?;
+/// Returns the wait for a busy node of the wave that has not served enough requests without the plugin.
+pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+    if wave.kind != StepKind::Disable || watched_since(round.operation).is_none() {
+        return None;
+    }
     wave.verified_nodes().find_map(|(node, entry)| {
-        let witness = Witness::of(round.fleet, node)?;
-        let dropped = entry.finished_at?;
-        is_open(round, &witness, entry.dispatched_at?, dropped)
-            .then(|| watching(round, node, dropped))
+        let traffic = NodeTraffic::of(round.fleet, node)?;
+        let dropped_at = entry.finished_at?;
+        is_watch_open(&traffic, entry.dispatched_at?, dropped_at, round.now)
+            .then(|| waiting_on_traffic(round, node, dropped_at))
     })
 }
 
-fn is_open(
-    round: &PlanningRound<'_>,
-    witness: &Witness<'_>,
-    changed: Timestamp,
-    served: Timestamp,
+/// The change began at `changed_at`, and all workers of the node have it from `effective_at` on.
+fn is_watch_open(
+    traffic: &NodeTraffic<'_>,
+    changed_at: Timestamp,
+    effective_at: Timestamp,
+    now: Timestamp,
 ) -> bool {
-    witness.is_busy(changed, round.now)
-        && round.now < served.plus_ms(WATCH_MS)
-        && witness.history.until < served.plus_ms(LATER_WAVE_MS)
-        && witness.history.since(served).requests < WATCH_REQUESTS
+    let is_overdue = now >= effective_at.plus_ms(WATCH_MS);
+    let has_seen_enough = traffic.history.until >= effective_at.plus_ms(BRIEF_WATCH_MS)
+        || traffic.history.since(effective_at).requests >= WATCH_REQUESTS;
+    traffic.is_busy(changed_at, now) && !is_overdue && !has_seen_enough
 }
 
-fn watching(round: &PlanningRound<'_>, node: &NodeId, since: Timestamp) -> WaitingOn {
-    let message = format!(
-        "watching what clients get without {}",
-        round.operation.plugin
-    );
+fn waiting_on_traffic(round: &PlanningRound<'_>, node: &NodeId, since: Timestamp) -> WaitingOn {
+    let plugin = &round.operation.plugin;
     WaitingOn {
         node: Some(node.clone()),
         reason: Code::WATCHING_TRAFFIC,
-        message,
+        message: format!("watching what clients get without {plugin}"),
         since,
     }
 }

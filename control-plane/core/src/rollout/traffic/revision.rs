@@ -1,10 +1,16 @@
-//! Watches a revision of plugin configurations, from when Kong has it until the nodes have served it for a while.
+//! Watches the traffic after a revision of plugin configurations.
 //!
-//! It reaches all nodes at once, so each is compared only with its own past. More 4xx and slower answers are often what a
-//! configuration is for, and so they are only reported.
+//! ```text
+//! changed_at         written_at                     served_at
+//!     [ a node writes ][ workers pick the revision up ][ enough requests or time ]
+//! ```
+//!
+//! Clear harm ends the watch at once, and the leader then undoes the revision. More 4xx and slower
+//! answers are often what a configuration is for, so they are only reported.
+//!
+//! A revision reaches all nodes at once, so each node is compared only with its own baseline.
 
 use std::cmp::Reverse;
-use std::ops::Range;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::GroupName;
@@ -12,205 +18,289 @@ use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::verdict::{self, Certainty, Change, Finding, Harm};
-use super::witness::Witness;
-use super::{LATER_WAVE_MS, is_judged_elsewhere, summary};
+use super::node_traffic::{JudgedNode, NodeTraffic};
+use super::summary;
+use super::verdict::{self, Change, Finding, Harm};
+use super::watch::BRIEF_WATCH_MS;
 use crate::rollout::fleet::{Fleet, Liveness};
-use crate::rollout::served::propagation;
+use crate::rollout::served::check_propagation;
 use crate::rollout::{WaitingOn, database};
 use crate::state::configs::{ConfigRevision, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::operation::TrafficCheck;
 
-/// A revision may wait long before it is written. The writing itself begins at most so many milliseconds before its end.
-const WRITING_MS: u64 = 30_000;
-/// A watch waits at most so many milliseconds for a node's database.
-const OUTAGE_MS: u64 = 300_000;
+/// A revision may wait long before it is written. The writing itself is taken to last at most this long.
+const MAX_WRITING_MS: u64 = 30_000;
+/// A watch waits at most this long for a node's database.
+const MAX_OUTAGE_MS: u64 = 300_000;
 
 pub(in crate::rollout) enum Progress {
     Open(WaitingOn),
     Over(WatchOutcome),
 }
 
-/// `None` unless Kong has the revision and its watch has no outcome yet.
-pub(in crate::rollout) fn watch(
+/// Decides whether the revision's watch goes on. Returns `None` unless Kong has the revision and its
+/// watch has no outcome yet.
+pub(in crate::rollout) fn evaluate_watch(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
     group: &GroupName,
     revision: &ConfigRevision,
 ) -> Option<Progress> {
-    let watch = revision
+    let record = revision
         .watch
         .as_ref()
         .filter(|watch| watch.outcome.is_none())?;
-    let written = watch.written_at?;
-    let at = revision.at.max(written.minus_ms(WRITING_MS));
-    let open = |reason, message| {
-        Some(Progress::Open(WaitingOn {
-            node: None,
-            reason,
-            message,
-            since: written,
-        }))
+    let written_at = record.written_at?;
+    let changed_at = revision.at.max(written_at.minus_ms(MAX_WRITING_MS));
+    let nodes = NodeTraffic::of_serving_nodes(state, fleet, group);
+    let busy_nodes = nodes
+        .iter()
+        .filter(|node| node.is_busy(changed_at, now))
+        .copied()
+        .collect();
+    let watch = OpenWatch {
+        state,
+        fleet,
+        now,
+        group,
+        check: record.check,
+        changed_at,
+        written_at,
+        busy_nodes,
     };
 
-    let nodes = Witness::serving(state, fleet, group)
-        .into_iter()
-        .filter(|_| watch.check != TrafficCheck::Off);
-    let judged: Vec<_> = nodes
-        .map(|w| (w, findings(state, group, &w, at..written)))
-        .collect();
-    let undoes = |finding: &&Finding| {
-        watch.check == TrafficCheck::Enforce
-            && finding.certainty == Certainty::Clear
-            && matches!(
-                finding.harm,
-                Harm::Crashes | Harm::Throws | Harm::ServerErrors
-            )
-    };
-    if let Some((witness, finding)) = judged
-        .iter()
-        .find_map(|(w, all)| Some((w, all.iter().find(undoes)?)))
-    {
-        let logs = witness.log_line(at, |line| revision.plugins.contains(&line.plugin));
-        let harm = Failure::new(
-            finding.harm.code(),
-            format!("{}: {}{logs}", witness.node, finding.figures),
-        );
+    let judged_nodes = watch.judge_nodes(nodes);
+    if let Some(harm) = watch.find_harm_to_undo(&judged_nodes, revision) {
         return Some(Progress::Over(WatchOutcome {
             harm: Some(harm),
             ..WatchOutcome::default()
         }));
     }
 
-    // A new leader does not know yet whether there is traffic.
-    let is_unheard = |node| fleet.liveness(node, now) == Liveness::Unknown;
-    if now.since(fleet.leader_since) < WATCH_MS
-        && state.nodes_of(group).any(|(node, _)| is_unheard(node))
-    {
-        return open(Code::IN_PROGRESS, "the nodes are about to report".into());
-    }
-
-    let mut busy = Witness::serving(state, fleet, group);
-    busy.retain(|witness| witness.is_busy(at, now));
-    let delay = busy
-        .iter()
-        .map(|witness| witness.traffic.config_delay_ms)
-        .max()
-        .unwrap_or_default();
-
-    // A node gets the revision from its database, so the watch begins anew after an outage.
-    let outage = busy
-        .iter()
-        .find_map(|witness| database::outage(fleet, witness.node, now));
-    if let Some(outage) = outage
-        .as_ref()
-        .filter(|outage| now.since(outage.since.min(written)) < OUTAGE_MS)
-    {
-        return Some(Progress::Open(outage.clone()));
-    }
-    let reports = busy
-        .iter()
-        .filter_map(|witness| fleet.reports.get(witness.node));
-    let resumed = reports
-        .map(|report| report.database_changed_at)
-        .fold(written, Timestamp::max);
-    let served = resumed.min(written.plus_ms(OUTAGE_MS)).plus_ms(delay);
-    if now < served {
-        let message = format!(
-            "up to {} s until every node serves the revision",
-            delay.div_ceil(1000)
-        );
-        return open(Code::WATCHING_TRAFFIC, message);
-    }
-
-    let writer = state
-        .groups
-        .get(group)?
-        .configs
-        .applier
-        .as_ref()
-        .map(|(node, _)| node);
-    if let Some(waiting) = propagation(state, fleet, now, group, writer, written) {
-        return Some(Progress::Open(waiting));
-    }
-
-    // Most workers had the revision well before `served`, so their time counts.
-    let end = served.plus_ms(WATCH_MS.saturating_sub(delay).max(LATER_WAVE_MS));
-    let is_complete = busy.iter().all(|witness| witness.history.until >= end)
-        || busy
-            .iter()
-            .map(|witness| witness.history.since(served).requests)
-            .sum::<u64>()
-            >= WATCH_REQUESTS;
-    let is_in_doubt = judged
-        .iter()
-        .flat_map(|(_, all)| all)
-        .any(|finding| finding.certainty == Certainty::Suspected);
-    if watch.check != TrafficCheck::Off
-        && (!is_complete || is_in_doubt)
-        && !busy.is_empty()
-        && now < served.plus_ms(WATCH_MS)
-    {
-        return open(Code::WATCHING_TRAFFIC, "watching what clients get".into());
-    }
-
-    let mut checked = match watch.check {
-        TrafficCheck::Off => summary::UNCHECKED.to_owned(),
-        TrafficCheck::Report | TrafficCheck::Enforce => {
-            summary::of_group(state, fleet, group, &judged, at)
-        }
-    };
-    if let Some(WaitingOn {
-        node: Some(node),
-        message,
-        ..
-    }) = outage
-    {
-        checked += &format!("; not checked on {node}: {message}");
-    }
-    let is_worse = judged
-        .iter()
-        .flat_map(|(_, all)| all)
-        .any(|finding| finding.certainty == Certainty::Clear);
-    Some(Progress::Over(WatchOutcome {
-        checked,
-        is_worse,
-        ..WatchOutcome::default()
-    }))
+    let waiting = watch
+        .check_nodes_reported()
+        .or_else(|| watch.check_database())
+        .or_else(|| watch.check_served())
+        .or_else(|| watch.check_enough_traffic(&judged_nodes));
+    Some(match waiting {
+        Some(waiting) => Progress::Open(waiting),
+        None => Progress::Over(watch.conclude(&judged_nodes)),
+    })
 }
 
-/// What is or may be worse on a node since the `writing` of a revision began, gravest first.
-///
-/// Until every worker has the revision, answers without it thin out a rise. So the answers after that are also judged alone.
-fn findings(
-    state: &ClusterState,
-    group: &GroupName,
-    witness: &Witness<'_>,
-    writing: Range<Timestamp>,
-) -> Vec<Finding> {
-    let at = writing.start;
-    let served = writing.end.plus_ms(witness.traffic.config_delay_ms);
-    let mut findings = witness.findings(state, at, &[], |error| {
-        !is_judged_elsewhere(state, group, error)
-    });
+/// The facts about a watch without an outcome. Each `check_` method returns a reason to wait, if any.
+struct OpenWatch<'a> {
+    state: &'a ClusterState,
+    fleet: &'a Fleet,
+    now: Timestamp,
+    group: &'a GroupName,
+    check: TrafficCheck,
+    changed_at: Timestamp,
+    written_at: Timestamp,
+    /// The nodes on which the revision meets traffic.
+    busy_nodes: Vec<NodeTraffic<'a>>,
+}
 
-    // No reload marks `at` in the timeline, so its slice grows with age. Without that slice, the past would lose its end.
-    let straddling = witness
-        .history
-        .spans()
-        .map(|(span, _)| span)
-        .find(|span| span.start < at);
-    let at = straddling.map_or(at, |span| span.end.max(at));
-    findings.extend(verdict::judge(Change {
-        node: witness.history,
-        at,
-        from: served.max(at),
-        others: &[],
-    }));
+impl<'a> OpenWatch<'a> {
+    fn judge_nodes(&self, nodes: Vec<NodeTraffic<'a>>) -> Vec<JudgedNode<'a>> {
+        if self.check == TrafficCheck::Off {
+            return Vec::new();
+        }
+        nodes
+            .into_iter()
+            .map(|node| self.judge_node(node))
+            .collect()
+    }
 
-    findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
-    findings.dedup_by_key(|finding| finding.harm);
-    findings
+    /// Judges all answers since the change, and then only those since every worker has the revision:
+    /// until then, workers without it thin out a rise.
+    fn judge_node(&self, traffic: NodeTraffic<'a>) -> JudgedNode<'a> {
+        let changed_at = self.changed_at;
+        let mut findings = traffic.judge(self.state, self.group, changed_at, &[]);
+
+        // No reload marks the change in the timeline, so the slice around it grows with age. Without
+        // that slice, the baseline would lose its last seconds.
+        let baseline_end = traffic
+            .history
+            .spans()
+            .find(|(span, _)| span.start < changed_at)
+            .map_or(changed_at, |(span, _)| span.end.max(changed_at));
+        let served_at = self.written_at.plus_ms(traffic.report.config_delay_ms);
+        findings.extend(verdict::judge(Change {
+            node: traffic.history,
+            at: baseline_end,
+            from: served_at.max(baseline_end),
+            peers: &[],
+        }));
+
+        // Keep the more certain finding of each harm.
+        findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
+        findings.dedup_by_key(|finding| finding.harm);
+        JudgedNode {
+            traffic,
+            changed_at,
+            findings,
+        }
+    }
+
+    fn find_harm_to_undo(
+        &self,
+        nodes: &[JudgedNode<'_>],
+        revision: &ConfigRevision,
+    ) -> Option<Failure> {
+        if self.check != TrafficCheck::Enforce {
+            return None;
+        }
+        nodes.iter().find_map(|node| {
+            let finding = node
+                .findings
+                .iter()
+                .find(|finding| is_reason_to_undo(finding))?;
+            let log_quote = node.traffic.quote_log(self.changed_at, |line| {
+                revision.plugins.contains(&line.plugin)
+            });
+            let message = format!("{}: {}{log_quote}", node.traffic.node, finding.figures);
+            Some(Failure::new(finding.harm.code(), message))
+        })
+    }
+
+    /// A new leader does not know yet whether there is traffic.
+    fn check_nodes_reported(&self) -> Option<WaitingOn> {
+        if self.now.since(self.fleet.leader_since) >= WATCH_MS {
+            return None;
+        }
+        let is_report_missing = self
+            .state
+            .nodes_of(self.group)
+            .any(|(node, _)| self.fleet.liveness(node, self.now) == Liveness::Unknown);
+        is_report_missing
+            .then(|| self.waiting_on(Code::IN_PROGRESS, "the nodes are about to report".into()))
+    }
+
+    /// A node gets the revision from its database, so the watch waits during an outage.
+    fn check_database(&self) -> Option<WaitingOn> {
+        let outage = self.find_outage()?;
+        let waited_ms = self.now.since(outage.since.min(self.written_at));
+        (waited_ms < MAX_OUTAGE_MS).then_some(outage)
+    }
+
+    /// Waits until the workers of the busy nodes have the revision, and then those of idle nodes.
+    fn check_served(&self) -> Option<WaitingOn> {
+        if self.now < self.served_at() {
+            let seconds = self.config_delay_ms().div_ceil(1000);
+            let message = format!("up to {seconds} s until every node serves the revision");
+            return Some(self.waiting_on(Code::WATCHING_TRAFFIC, message));
+        }
+        let configs = &self.state.groups.get(self.group)?.configs;
+        let writer = configs.applier.as_ref().map(|(node, _)| node);
+        check_propagation(
+            self.state,
+            self.fleet,
+            self.now,
+            self.group,
+            writer,
+            self.written_at,
+        )
+    }
+
+    fn check_enough_traffic(&self, nodes: &[JudgedNode<'_>]) -> Option<WaitingOn> {
+        let served_at = self.served_at();
+        let is_overdue = self.now >= served_at.plus_ms(WATCH_MS);
+        if self.check == TrafficCheck::Off || self.busy_nodes.is_empty() || is_overdue {
+            return None;
+        }
+
+        // Most workers had the revision well before `served_at`, so the delay counts as watched time.
+        let remaining_ms = WATCH_MS
+            .saturating_sub(self.config_delay_ms())
+            .max(BRIEF_WATCH_MS);
+        let end = served_at.plus_ms(remaining_ms);
+        let has_enough_time = self.busy_nodes.iter().all(|node| node.history.until >= end);
+        let requests: u64 = self
+            .busy_nodes
+            .iter()
+            .map(|node| node.history.since(served_at).requests)
+            .sum();
+        let is_harm_suspected = nodes
+            .iter()
+            .flat_map(|node| &node.findings)
+            .any(Finding::is_suspected);
+
+        if (has_enough_time || requests >= WATCH_REQUESTS) && !is_harm_suspected {
+            return None;
+        }
+        Some(self.waiting_on(Code::WATCHING_TRAFFIC, "watching what clients get".into()))
+    }
+
+    /// Builds the outcome of a watch that found no reason to undo the revision.
+    fn conclude(&self, nodes: &[JudgedNode<'_>]) -> WatchOutcome {
+        let mut checked = match self.check {
+            TrafficCheck::Off => summary::UNCHECKED.to_owned(),
+            TrafficCheck::Report | TrafficCheck::Enforce => {
+                summary::describe_group_change(self.state, self.fleet, self.group, nodes)
+            }
+        };
+        if let Some(outage) = self.find_outage()
+            && let Some(node) = outage.node
+        {
+            checked += &format!("; not checked on {node}: {}", outage.message);
+        }
+        let is_worse = nodes
+            .iter()
+            .flat_map(|node| &node.findings)
+            .any(Finding::is_clear);
+        WatchOutcome {
+            checked,
+            is_worse,
+            ..WatchOutcome::default()
+        }
+    }
+
+    fn find_outage(&self) -> Option<WaitingOn> {
+        self.busy_nodes
+            .iter()
+            .find_map(|traffic| database::check_outage(self.fleet, traffic.node, self.now))
+    }
+
+    /// When all workers of the busy nodes have the revision. The delay starts over after an outage of
+    /// the database.
+    fn served_at(&self) -> Timestamp {
+        let readable_at = self
+            .busy_nodes
+            .iter()
+            .filter_map(|traffic| self.fleet.reports.get(traffic.node))
+            .map(|report| report.database_changed_at)
+            .fold(self.written_at, Timestamp::max);
+        readable_at
+            .min(self.written_at.plus_ms(MAX_OUTAGE_MS))
+            .plus_ms(self.config_delay_ms())
+    }
+
+    /// How long the slowest busy node takes to use a configuration that is in its database.
+    fn config_delay_ms(&self) -> u64 {
+        self.busy_nodes
+            .iter()
+            .map(|node| node.report.config_delay_ms)
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn waiting_on(&self, reason: Code, message: String) -> WaitingOn {
+        WaitingOn {
+            node: None,
+            reason,
+            message,
+            since: self.written_at,
+        }
+    }
+}
+
+fn is_reason_to_undo(finding: &Finding) -> bool {
+    finding.is_clear()
+        && matches!(
+            finding.harm,
+            Harm::Crashes | Harm::Throws | Harm::ServerErrors
+        )
 }

@@ -1,40 +1,64 @@
-//! Decides whether clients are served worse since a change.
+//! Decides whether the clients of one node are served worse since a change.
 //!
-//! A node is compared with its own past, and with other nodes at the same time: an upstream's outage or a wave of bots reaches
-//! those too. Harm is clear only if it is large, beyond chance, and lasts. So a cold cache or a single hiccup fails no node.
+//! [`judge`] reads nothing but timelines, and compares three stretches of traffic:
+//!
+//! ```text
+//!                                 at   from                now
+//! changed node   ···[ baseline    ]····[ since the change  ]
+//! peers          ···[ baseline    ]····[ the same time     ]
+//! ```
+//!
+//! The *baseline* is a node's own last minute before the change. The *peers* are nodes with traffic
+//! that did not get the change at that time. An upstream's outage or a wave of bots reaches them
+//! too, and so is not blamed on the change.
+//!
+//! Each kind of harm has its own test:
+//!
+//! - `crashes`: workers that ended abnormally
+//! - `shares`: the shares of answers with 5xx and 4xx
+//! - `time`: the latency of requests
+//!
+//! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance, absent
+//! on the peers, and lasting. So a cold cache or a single hiccup fails no node.
+//!
+//! The thresholds trade false alarms against missed harm. `tests/core/verdict.rs` measures both in
+//! seeded rollouts, and `docs/traffic.md` quotes its results: check them when you change a threshold.
 
+mod crashes;
 mod shares;
+mod statistics;
 mod time;
 
 use kctl_shared::codes::Code;
-use kctl_shared::plural::count;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
-pub use time::estimate as request_time;
+pub use time::estimate_latency_ms;
 
-/// How far back a node's past reaches, in milliseconds.
-const PAST_MS: u64 = 60_000;
-/// The past ends at an earlier reload or at earlier trouble, if it has this many requests by then.
-const ENOUGH_PAST: u64 = 20;
-/// Trouble is over after so many milliseconds without it.
+/// How far back a baseline reaches.
+const BASELINE_MS: u64 = 60_000;
+/// A baseline with this many requests need not reach across an earlier reload or earlier trouble.
+const SUFFICIENT_BASELINE_REQUESTS: u64 = 20;
+/// Earlier trouble counts as over after this long without it.
 const RECOVERY_MS: u64 = 10_000;
-/// Fewer answers are nothing to compare with.
-pub const LEAST_BASELINE: u64 = 5;
-/// Workers that crashed before must now crash so many times as often.
-const MORE_CRASHES: u64 = 4;
+/// Fewer answers than this are too few to compare with.
+pub const MIN_BASELINE_ANSWERS: u64 = 5;
 
+/// The kinds of harm, gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
+    /// Workers end abnormally.
     Crashes,
-    /// Uncaught errors that a plugin did not have before.
+    /// Uncaught errors that a plugin did not have before. Timelines do not name plugins, so this
+    /// finding comes from `NodeTraffic`, not from [`judge`].
     Throws,
-    /// More 5xx, and Kong's logs do not put them down to upstreams.
+    /// More 5xx, and Kong's logs do not attribute them to upstreams.
     ServerErrors,
     /// More 5xx from upstreams. A plugin causes them too if it sets a wrong target.
     UpstreamErrors,
     /// More 4xx in place of successes.
     Rejections,
+    /// Requests take much longer, or get no answer.
     Slowness,
 }
 
@@ -50,132 +74,123 @@ impl Harm {
     }
 }
 
+/// How strongly the evidence points at the change, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Certainty {
     /// Clients are served worse, but something else explains it.
     Explained,
-    /// It takes more requests or more time to tell.
+    /// It takes more requests or more time to tell. This extends a watch.
     Suspected,
+    /// The change did it. Only such a finding can stop a change.
     Clear,
 }
 
+/// One way in which clients are served worse.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub harm: Harm,
     pub certainty: Certainty,
-    /// A sentence with the figures of both sides.
+    /// A sentence for people, with the figures from before and after the change.
     pub figures: String,
 }
 
-/// A change on one node.
-#[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
-    pub node: History<'a>,
-    pub at: Timestamp,
-    /// Answers count from then on; not before `at`.
-    pub from: Timestamp,
-    /// Nodes with traffic that did not get the change at that time.
-    pub others: &'a [History<'a>],
-}
+impl Finding {
+    pub fn is_clear(&self) -> bool {
+        self.certainty == Certainty::Clear
+    }
 
-impl<'a> Change<'a> {
-    /// The part of the node's history that the other nodes have reported on too.
-    fn compared(&self) -> History<'a> {
-        self.node.up_to(
-            self.others
-                .iter()
-                .map(|other| other.until)
-                .fold(self.node.until, Timestamp::min),
-        )
+    pub fn is_suspected(&self) -> bool {
+        self.certainty == Certainty::Suspected
     }
 }
 
-/// Everything that is or may be worse since the change, gravest first.
+/// A change on one node, and the traffic to judge it by.
+#[derive(Clone, Copy, Debug)]
+pub struct Change<'a> {
+    /// The traffic of the changed node.
+    pub node: History<'a>,
+    /// When the change happened. The baseline ends here.
+    pub at: Timestamp,
+    /// From when answers count as the change's; not before `at`.
+    pub from: Timestamp,
+    /// The traffic of nodes that did not get the change at that time.
+    pub peers: &'a [History<'a>],
+}
+
+impl<'a> Change<'a> {
+    /// The node's history up to the time that all peers have reported on. Only this part can make a
+    /// finding clear: a peer's next report may show that it has the same trouble.
+    fn comparable_history(&self) -> History<'a> {
+        let peer_ends = self.peers.iter().map(|peer| peer.until);
+        let common_end = peer_ends.fold(self.node.until, Timestamp::min);
+        self.node.up_to(common_end)
+    }
+}
+
+/// Finds everything that is or may be worse since the change, gravest first.
 pub fn judge(change: Change<'_>) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(crashes(change));
-    // Requests that failed early now reach other plugins and upstreams, with their errors and their time.
-    if !mends(change.node, change.at) {
-        findings.extend(shares::server_errors(change));
-        findings.extend(shares::rejections(change));
-        findings.extend(time::slowness(change));
+    let mut findings = Vec::from_iter(crashes::find_crashes(change));
+
+    // After a fix, requests that used to fail early reach other plugins and upstreams. The errors and
+    // the latency that they meet there are not the fault of the fix.
+    if !has_success_rate_risen(change.node, change.at) {
+        findings.extend(shares::find_server_errors(change));
+        findings.extend(shares::find_rejections(change));
+        findings.extend(time::find_slowness(change));
     }
     findings
 }
 
-/// Whether clearly more requests succeed since `at`.
-pub fn mends(node: History<'_>, at: Timestamp) -> bool {
-    let before = past(node, at);
-    let just_before = node.up_to(at).last(JUST_BEFORE_MS);
-    let had_recovered = shares::successes_rose(before, just_before);
-    shares::successes_rose(just_before, node.since(at))
-        || (!had_recovered && shares::successes_rose(before, node.since(at)))
+/// Whether a clearly larger share of requests succeeds since the change at `at`.
+pub fn has_success_rate_risen(node: History<'_>, at: Timestamp) -> bool {
+    let baseline = measure_baseline(node, at);
+    let just_before = measure_just_before(node, at);
+    let since = node.since(at);
+
+    // A recovery that preceded the change is not its merit.
+    let had_recovered = shares::is_more_successful(just_before, baseline);
+    shares::is_more_successful(since, just_before)
+        || (!had_recovered && shares::is_more_successful(since, baseline))
 }
 
-/// What happened in the minute before `at`, from its first request on. Trouble that is over is left out: as a baseline it
-/// would hide harm of its own size. The minute reaches back across an outage of the database.
-pub fn past(node: History<'_>, at: Timestamp) -> Counts {
-    let mut all = Counts::default();
-    let mut with_requests = Counts::default();
+/// Sums up the minute before `at`, from its first request on.
+///
+/// The walk goes back in time. Once it has enough requests, it also stops at an earlier reload, and
+/// at trouble that is over: in the baseline, that trouble would hide harm of its own size.
+pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
+    let mut total = Counts::default();
+    // Unlike `total`, this lacks the idle time before the first request, which would lower rates.
+    let mut baseline = Counts::default();
+    // The time between the latest trouble and `at`.
     let mut recovered_ms = None;
+
     for (_, slice) in node.up_to(at).spans() {
-        let is_trouble = all.requests >= ENOUGH_PAST && shares::successes_rose(slice.counts, all);
-        if is_trouble && *recovered_ms.get_or_insert(all.ms) >= RECOVERY_MS {
+        let is_trouble = total.requests >= SUFFICIENT_BASELINE_REQUESTS
+            && shares::is_more_successful(total, slice.counts);
+        if is_trouble && *recovered_ms.get_or_insert(total.ms) >= RECOVERY_MS {
             break;
         }
 
-        all += Counts {
+        // No request is counted during an outage of the database, so the minute reaches across it.
+        total += Counts {
             ms: slice.counts.ms.saturating_sub(slice.counts.outage_ms),
             outage_ms: 0,
             ..slice.counts
         };
         if slice.counts.requests + slice.counts.crashes > 0 {
-            with_requests = all;
+            baseline = total;
         }
-        if all.ms >= PAST_MS || (slice.is_reload && all.requests >= ENOUGH_PAST) {
+
+        let ends_at_reload = slice.is_reload && total.requests >= SUFFICIENT_BASELINE_REQUESTS;
+        if total.ms >= BASELINE_MS || ends_at_reload {
             break;
         }
     }
-    with_requests
+    baseline
 }
 
-fn crashes(change: Change<'_>) -> Option<Finding> {
-    let before = past(change.node, change.at);
-    let since = change.node.since(change.from);
-    let is_more = |before: Counts| {
-        before.crashes == 0
-            || (since.crashes > 2
-                && since.crashes * before.ms > MORE_CRASHES * before.crashes * since.ms)
-    };
-    if since.crashes == 0
-        || !is_more(before)
-        || !is_more(change.node.up_to(change.at).last(JUST_BEFORE_MS))
-    {
-        return None;
-    }
-
-    let elsewhere: u64 = change
-        .others
-        .iter()
-        .map(|other| other.since(change.from).crashes)
-        .sum();
-    let certainty = match change.compared().since(change.from).crashes {
-        _ if MORE_CRASHES * elsewhere >= since.crashes => Certainty::Explained,
-        0 => Certainty::Suspected,
-        _ => Certainty::Clear,
-    };
-    let others = if change.others.is_empty() {
-        String::new()
-    } else {
-        format!(", {elsewhere} on other nodes")
-    };
-    let crashed = count(since.crashes, "worker");
-    let figures = format!(
-        "{crashed} crashed since the change, {} before{others}",
-        before.crashes
-    );
-    Some(Finding {
-        harm: Harm::Crashes,
-        certainty,
-        figures,
-    })
+/// Sums up the last seconds before `at`. Trouble that began in them hardly shows in the mean of a
+/// whole minute, yet the change did not cause it.
+fn measure_just_before(node: History<'_>, at: Timestamp) -> Counts {
+    node.up_to(at).last(JUST_BEFORE_MS)
 }

@@ -1,4 +1,4 @@
-//! The commands that change [`super::Access`], and their rules.
+//! Applies the commands that turn encryption on, create, use and revoke tokens, and rotate authorities.
 
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -10,11 +10,12 @@ use crate::state::model::ClusterState;
 use crate::state::rejections::outdated;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
-const RESERVED: usize = 100;
+const RESERVED_FOR_LOGINS: usize = 100;
 /// How long ended tokens are kept. A script that still uses one gets an error that says what happened to it.
-const KEPT_MS: u64 = 7 * 86_400_000;
+const ENDED_TOKEN_RETENTION_MS: u64 = 7 * 86_400_000;
 
-fn create(
+/// Stores a new token unless the cluster has `limit` valid ones, and forgets tokens that ended long ago.
+fn create_token(
     state: &mut ClusterState,
     at: LogStamp,
     id: String,
@@ -29,8 +30,9 @@ fn create(
             format!("there is a token {id} already"),
         ));
     }
-    let is_kept = |token: &TokenRecord| now.since(token.expires_at) < KEPT_MS;
+    let is_kept = |token: &TokenRecord| now.since(token.expires_at) < ENDED_TOKEN_RETENTION_MS;
     let is_full = match state.feature_level {
+        // These levels also count ended tokens, and their logs must replay as they first did.
         Level::ONE | Level::TWO => {
             tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS
         }
@@ -51,14 +53,16 @@ fn create(
         let oldest = ended
             .min_by_key(|(_, token)| token.created_at)
             .map(|(id, _)| id.clone());
-        oldest.and_then(|id| tokens.remove(&id));
+        if let Some(oldest) = oldest {
+            tokens.remove(&oldest);
+        }
     }
     tokens.insert(id, token);
     Ok(())
 }
 
 /// Whether the change was made already.
-pub(in crate::state) fn is_so(state: &ClusterState, change: &AccessChange) -> bool {
+pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &AccessChange) -> bool {
     let tokens = &state.access.tokens;
     match change {
         AccessChange::RevokeToken { id } => tokens.get(id).is_some_and(|token| token.revoked),
@@ -92,24 +96,19 @@ pub(in crate::state) fn change(
             if state.access.is_secured() {
                 return Err(outdated("the cluster uses certificates already"));
             }
-            create(state, at, id, token, MAX_TOKENS)?;
+            create_token(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;
             state.access.authorities.extend(authority);
         }
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => {
             let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
-            create(
-                state,
-                at,
-                id,
-                token,
-                if is_login {
-                    MAX_TOKENS + RESERVED
-                } else {
-                    MAX_TOKENS
-                },
-            )?;
+            let limit = if is_login {
+                MAX_TOKENS + RESERVED_FOR_LOGINS
+            } else {
+                MAX_TOKENS
+            };
+            create_token(state, at, id, token, limit)?;
         }
         AccessChange::ExchangeToken { used, id, token } => {
             if state
@@ -124,7 +123,8 @@ pub(in crate::state) fn change(
                 )
                 .hint("ask an administrator for: kctl auth token create"));
             }
-            create(state, at, id, token, usize::MAX)?;
+            // One token replaces another, so no limit applies.
+            create_token(state, at, id, token, usize::MAX)?;
             state
                 .access
                 .tokens
@@ -152,7 +152,7 @@ pub(in crate::state) fn change(
             state
                 .access
                 .find(&id, &hash, at.proposed_at)?
-                .may_certify(state, &subject, &key)?;
+                .ensure_can_certify(state, &subject, &key)?;
             let Some(token) = state.access.tokens.get_mut(&id) else {
                 return Ok(vec![event]);
             };
@@ -177,8 +177,8 @@ pub(in crate::state) fn change(
             key,
         } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
-            token.uses_for(&group)?;
-            token.may_certify(state, &Subject::Node(node), &key)?;
+            token.use_limit_for(&group)?;
+            token.ensure_can_certify(state, &Subject::Node(node), &key)?;
             state
                 .access
                 .tokens
@@ -187,8 +187,8 @@ pub(in crate::state) fn change(
         }
         AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),
         AccessChange::RetireAuthorities => {
-            let former = state.access.authorities.len().saturating_sub(1);
-            state.access.authorities.drain(..former);
+            let retired_count = state.access.authorities.len().saturating_sub(1);
+            state.access.authorities.drain(..retired_count);
         }
     }
     Ok(vec![event])
@@ -202,66 +202,77 @@ mod tests {
     use super::*;
     use crate::state::access::{Access, Role};
 
+    const NOW: Timestamp = Timestamp(10);
+    const EXPIRED_TTL_MS: u64 = 5;
+    const VALID_TTL_MS: u64 = 99;
+    const ORDINARY: TokenPurpose = TokenPurpose::Requests {
+        role: Role::Admin,
+        group: None,
+        once: false,
+    };
+    const LOGIN: TokenPurpose = TokenPurpose::Requests {
+        role: Role::Admin,
+        group: None,
+        once: true,
+    };
+
+    fn token(purpose: TokenPurpose, ttl_ms: u64) -> TokenRecord {
+        TokenRecord::new(
+            Digest([0; 32]),
+            purpose,
+            String::new(),
+            Timestamp(0),
+            ttl_ms,
+        )
+    }
+
+    fn state_with_tokens(count: usize, ttl_ms: u64) -> ClusterState {
+        let mut state = ClusterState::current();
+        state.access = Access {
+            required: true,
+            tokens: (0..count)
+                .map(|n| (n.to_string(), token(ORDINARY, ttl_ms)))
+                .collect(),
+            ..Access::default()
+        };
+        state
+    }
+
+    fn try_create(state: &mut ClusterState, purpose: TokenPurpose) -> Result<(), Code> {
+        let at = LogStamp {
+            index: 1,
+            offset: 0,
+            proposed_at: NOW,
+        };
+        let command = AccessChange::CreateToken {
+            id: "new".into(),
+            token: token(purpose, VALID_TTL_MS),
+        };
+        change(state, at, command)
+            .map(drop)
+            .map_err(|rejection| rejection.code)
+    }
+
     #[test]
-    fn only_valid_tokens_count_and_an_administrator_can_always_log_in() {
-        let token = |once, ttl_ms| {
-            let purpose = TokenPurpose::Requests {
-                role: Role::Admin,
-                group: None,
-                once,
-            };
-            TokenRecord::new(
-                Digest([0; 32]),
-                purpose,
-                String::new(),
-                Timestamp(0),
-                ttl_ms,
-            )
-        };
-        let create = |state: &mut ClusterState, id: &str, once| {
-            let at = LogStamp {
-                index: 1,
-                offset: 0,
-                proposed_at: Timestamp(10),
-            };
-            let made = change(
-                state,
-                at,
-                AccessChange::CreateToken {
-                    id: id.into(),
-                    token: token(once, 99),
-                },
-            );
-            made.map(drop).map_err(|rejection| rejection.code)
-        };
-        let with = |count: usize, ttl_ms| {
-            let tokens = (0..count)
-                .map(|n| (n.to_string(), token(false, ttl_ms)))
-                .collect();
-            ClusterState {
-                access: Access {
-                    required: true,
-                    tokens,
-                    ..Access::default()
-                },
-                ..ClusterState::current()
-            }
-        };
+    fn an_expired_token_makes_room_for_a_new_one() {
+        let mut state = state_with_tokens(2 * MAX_TOKENS, EXPIRED_TTL_MS);
+        assert_eq!(try_create(&mut state, ORDINARY), Ok(()));
+        assert_eq!(state.access.tokens.len(), 2 * MAX_TOKENS);
+    }
 
-        let mut expired = with(2 * MAX_TOKENS, 5);
-        assert_eq!(create(&mut expired, "new", false), Ok(()));
-        assert_eq!(expired.access.tokens.len(), 2 * MAX_TOKENS);
+    #[test]
+    fn a_full_cluster_creates_only_tokens_for_a_login() {
+        let mut state = state_with_tokens(MAX_TOKENS, VALID_TTL_MS);
+        assert_eq!(try_create(&mut state, ORDINARY), Err(Code::TOO_MANY_TOKENS));
+        assert_eq!(try_create(&mut state, LOGIN), Ok(()));
+    }
 
-        let mut full = with(MAX_TOKENS, 99);
-        assert_eq!(create(&mut full, "new", false), Err(Code::TOO_MANY_TOKENS));
-        assert_eq!(create(&mut full, "login", true), Ok(()));
-
-        let mut mixed = ClusterState {
-            feature_level: Level::ONE,
-            ..with(MAX_TOKENS, 5)
-        };
+    #[test]
+    fn at_feature_level_one_expired_tokens_count_against_the_limit() {
+        let mut state = state_with_tokens(MAX_TOKENS, EXPIRED_TTL_MS);
+        state.feature_level = Level::ONE;
         assert_eq!(
-            create(&mut mixed, "new", false),
+            try_create(&mut state, ORDINARY),
             Err(Code::TOO_MANY_TOKENS),
             "as older members decide"
         );

@@ -1,8 +1,9 @@
 //! Decides whether the holder of a valid certificate still belongs to the cluster. The records of members and nodes take the place
 //! of a revocation list.
 //!
-//! A node's certificate has the hash of its agent's nonce, and counts while the state has that installation. An expired
-//! one is verified as of its last moment, and opens only `Renew`.
+//! Each *installation* of an agent has a random nonce. A node's certificate has the hash of that nonce, and
+//! is accepted while the node is registered with that installation. An expired certificate is verified as
+//! of its last valid moment, and allows only the call `Renew`.
 
 use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::codes::Code;
@@ -75,23 +76,26 @@ pub fn check_agent(
         return Err(revoked(node, "it was issued to another installation"));
     }
     let admission = state.access.admitted.get(node);
-    let has_joined = admission.is_some_and(|last| last.installation == holder.installation);
+    let has_joined_with_token =
+        admission.is_some_and(|last| last.installation == holder.installation);
 
     // An ephemeral node has no admission: its token was checked against the group in its nonce.
-    if let Some(own) = nonce::group(nonce).filter(|_| !has_joined) {
-        return if own == group.as_str() {
+    if !has_joined_with_token && let Some(nonce_group) = nonce::group(nonce) {
+        return if nonce_group == group.as_str() {
             Ok(())
         } else {
-            Err(wrong_group(node, own, group))
+            Err(wrong_group(node, nonce_group, group))
         };
     }
 
     // A new installation may take the id of a decommissioned node without approval, so it needs a token of its own. A cluster
     // without an authority has no such tokens.
-    let succeeds = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
-    if succeeds && !has_joined && state.access.issuer().is_some() {
+    let replaces_decommissioned_node = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
+    if replaces_decommissioned_node && !has_joined_with_token && state.access.issuer().is_some() {
         return Err(revoked(node, "the node was decommissioned"));
     }
+
+    // The group of a registered node is checked when the node registers.
     match admission.map(|last| &last.group) {
         Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
             Err(wrong_group(node, admitted.as_str(), group))

@@ -13,13 +13,20 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
-use super::rolling_back;
+use super::ensure_not_rolling_back;
 use crate::state::command::{Event, LogStamp, Rejection};
-use crate::state::model::{ClusterState, any_admin_api};
+use crate::state::model::{ClusterState, has_node_with_admin_api, has_node_without_admin_api};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use crate::state::progress::{at_step, edit, turn};
+use crate::state::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::rejections::outdated;
 use crate::state::{batch, configs, entities, interning, lifecycle, maintenance};
+
+/// Decides whether an operation that has rolled back ends as aborted or as failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::state) enum RollbackCause {
+    Abort,
+    Failure,
+}
 
 pub(super) fn abort(
     state: &mut ClusterState,
@@ -40,118 +47,116 @@ pub(super) fn abort(
         id,
         from,
         Failure::new(Code::ABORTED, message),
-        true,
+        RollbackCause::Abort,
         steps,
     )
 }
 
-/// Rolls an operation back because of `error`. `aborted`: it ends as called off, not as failed.
+/// Interrupts the operation at step `from` because of `error`, and continues with the `steps` that undo it.
 pub(in crate::state) fn roll_back(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
     from: usize,
     error: Failure,
-    aborted: bool,
+    cause: RollbackCause,
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
-    // Reject a rollback if this operation, or its batch, has gone too far for one.
-    let operation = at_step(state, id, from)?;
-    rolling_back(operation)?;
-    let removes = operation.kind == OperationKind::Remove;
-    if removes && operation.is_past_return() && !Mutant::AbortDuringPurge.is_planted() {
-        let message = format!(
-            "operation {id} has already begun to delete the files of {}",
-            operation.plugin
-        );
-        return Err(
-            Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
-                "wait until it ends, then install {} again",
-                operation.plugin
-            )),
-        );
-    }
-    if !removes && operation.has_begun_to_attach() {
-        let message = format!(
-            "operation {id} has already begun to re-create configurations of {}",
-            operation.plugin
-        );
-        return Err(Rejection::new(Code::ATTACHING, message).hint(format!(
-            "wait until it ends, then kctl plugin remove {} --all-nodes{}",
-            operation.plugin,
-            group_flag(operation.group.as_str())
-        )));
-    }
+    let operation = operation_at_step(state, id, from)?;
+    ensure_not_rolling_back(operation)?;
+    ensure_reversible(operation)?;
     batch::check_may_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the operation.
-    let is_rollback = if removes {
-        compensates(state, operation, &steps)
+    let are_steps_valid = if operation.kind == OperationKind::Remove {
+        is_valid_compensation(state, operation, &steps)
     } else {
         operation.is_valid_rollback(&steps)
     };
-    if !is_rollback {
+    if !are_steps_valid {
         return Err(outdated(format!(
             "operation {id} has moved on, so these steps no longer undo it"
         )));
     }
 
-    // With no step to undo, the operation ends at once. Agents take configurations out of declarative files without a step.
-    let has_left_files =
-        state.configures_files(&operation.group) && configs::has_managed(state, operation);
-    let ends = steps.is_empty() && !has_left_files;
-    interning::steps(&state.nodes, &mut steps);
-    let operation = edit(state, id)?;
-    operation.interventions.aborted = aborted;
+    // With no step to undo, the operation ends at once. But agents take managed configurations out of
+    // declarative files without a step, and then the operation must wait for those to return.
+    let awaits_declarative_files =
+        state.configures_files(&operation.group) && configs::has_managed_configs(state, operation);
+    let ends_at_once = steps.is_empty() && !awaits_declarative_files;
+    interning::intern_steps(&state.nodes, &mut steps);
+    let operation = operation_mut(state, id)?;
+    operation.interventions.aborted = cause == RollbackCause::Abort;
     operation.interventions.hold = None;
     operation.error = Some(error);
-    if ends {
+    if ends_at_once {
         operation.steps[from..]
             .iter_mut()
             .for_each(|step| step.phase = StepPhase::Skipped);
     } else {
-        turn(operation, at, from, steps);
+        replace_remaining_steps(operation, at, from, steps);
         operation.phase = Phase::RollingBack;
-        entities::hand_on(operation, at);
+        entities::renew_applier_grant(operation, at);
     }
 
-    maintenance::leave_out(state, id);
+    maintenance::drop_non_staying_nodes(state, id);
     configs::begin_finishing(state, at, id);
     state.generation = at.index;
-    Ok(if ends {
+    Ok(if ends_at_once {
         lifecycle::end(state, at, id, Phase::Aborted)
     } else {
         Vec::new()
     })
 }
 
+/// Rejects the rollback of an operation that has gone too far for one.
+fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
+    let Operation { id, plugin, .. } = operation;
+    let is_removal = operation.kind == OperationKind::Remove;
+    if is_removal && operation.is_past_return() && !Mutant::AbortDuringPurge.is_planted() {
+        let message = format!("operation {id} has already begun to delete the files of {plugin}");
+        let hint = format!("wait until it ends, then install {plugin} again");
+        return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint));
+    }
+    if !is_removal && operation.has_begun_to_attach() {
+        let message =
+            format!("operation {id} has already begun to re-create configurations of {plugin}");
+        let flag = group_flag(operation.group.as_str());
+        let hint =
+            format!("wait until it ends, then kctl plugin remove {plugin} --all-nodes{flag}");
+        return Err(Rejection::new(Code::ATTACHING, message).hint(hint));
+    }
+    Ok(())
+}
+
 /// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin get it back, those
 /// with an Admin API last, because an Admin API must not accept configuration that some node cannot run. Then all
 /// entities that may have been deleted are re-created.
-fn compensates(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
-    let restoring: Vec<_> = steps
+fn is_valid_compensation(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
+    let wave_count = steps
         .iter()
-        .take_while(|s| s.kind == StepKind::Restore)
-        .collect();
-    let rest: Vec<_> = steps[restoring.len()..]
+        .take_while(|step| step.kind == StepKind::Restore)
+        .count();
+    let (waves, final_steps) = steps.split_at(wave_count);
+
+    let nodes: Vec<_> = waves.iter().flat_map(|wave| wave.nodes.keys()).collect();
+    let distinct_nodes: BTreeSet<_> = nodes.iter().copied().cloned().collect();
+    let restores_each_node_once = distinct_nodes.len() == nodes.len()
+        && distinct_nodes == operation.touched(&[StepKind::Disable]);
+
+    let has_admin_nodes_last = waves
         .iter()
-        .map(|s| (s.kind, s.nodes.len()))
-        .collect();
-    let attach: &[_] = if state.has_to_attach(operation) {
-        &[(StepKind::Attach, 0)]
+        .skip_while(|wave| !has_node_with_admin_api(&state.nodes, wave))
+        .all(|wave| !has_node_without_admin_api(&state.nodes, wave));
+
+    let attaches_if_needed = if state.has_to_attach(operation) {
+        matches!(final_steps, [step] if step.kind == StepKind::Attach && step.nodes.is_empty())
     } else {
-        &[]
+        final_steps.is_empty()
     };
-    let named: Vec<_> = restoring.iter().flat_map(|s| s.nodes.keys()).collect();
-    let once: BTreeSet<_> = named.iter().map(|n| (*n).clone()).collect();
-    let any = |s: &Step, admin| any_admin_api(&state.nodes, s, admin);
-    let first_admin = restoring
-        .iter()
-        .position(|s| any(s, true))
-        .unwrap_or(restoring.len());
-    rest == attach
-        && once.len() == named.len()
-        && once == operation.touched(&[StepKind::Disable])
-        && !restoring[first_admin..].iter().any(|s| any(s, false))
+
+    restores_each_node_once
+        && has_admin_nodes_last
+        && attaches_if_needed
         && !steps.iter().any(Step::is_over)
 }

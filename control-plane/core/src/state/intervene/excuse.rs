@@ -1,41 +1,45 @@
-//! `excuse`: barriers no longer wait for a node. Scans for plugin configurations concern the whole group, so they are
+//! Applies `kctl operation excuse`: barriers no longer wait for a node. Scans for plugin configurations concern the whole group, so they are
 //! still required.
 //!
 //! An excuse is a verdict in every unfinished step. A plugin that the operation could not remove from the node becomes
 //! a leftover of the group, and part of that node's spec.
 
 use kctl_shared::codes::Code;
+use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 
-use super::see_status;
+use super::rejection_with_status_hint;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Excuse, Operation, Step, Verdict};
-use crate::state::progress::edit;
+use crate::state::operation::{Excuse, Operation, Verdict};
+use crate::state::progress::operation_mut;
 
 pub(super) fn excuse(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
-    node: &kctl_shared::name::NodeId,
+    node: &NodeId,
     reason: String,
 ) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     if !operation.nodes().contains(node) {
         let message = format!("node {node} is not part of operation {id}");
-        return Err(see_status(id, Code::NODE_NOT_FOUND, message));
+        return Err(rejection_with_status_hint(
+            id,
+            Code::NODE_NOT_FOUND,
+            message,
+        ));
     }
-    if !waited_for(operation, node) {
+    if !is_waited_for(operation, node) {
         let message = format!("operation {id} does not wait for {node}");
-        return Err(see_status(id, Code::NOTHING_TO_EXCUSE, message));
+        return Err(rejection_with_status_hint(
+            id,
+            Code::NOTHING_TO_EXCUSE,
+            message,
+        ));
     }
-    let excused = &operation.interventions.excused;
-    if operation
-        .nodes()
-        .iter()
-        .all(|other| other == node || excused.contains_key(other))
-    {
+    if operation.is_last_unexcused_node(node) {
         let message = format!(
             "{node} is the last node of operation {id}; without it, the operation has nothing to do"
         );
@@ -43,28 +47,26 @@ pub(super) fn excuse(
             .hint(format!("kctl operation abort {id}")));
     }
 
-    let operation = edit(state, id)?;
+    let operation = operation_mut(state, id)?;
     let excuse = Excuse {
         reason,
         at: at.proposed_at,
     };
     operation.interventions.excused.insert(node.clone(), excuse);
-    let open = operation.steps.iter_mut().filter(|step| !step.is_over());
-    open.for_each(|step| step.excuse(node, at.proposed_at));
-    if entities::scan_anew(operation, at, operation.cursor) {
+    for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
+        step.excuse(node, at.proposed_at);
+    }
+    // The node may have been the last one that a wave of a removal waited for.
+    if entities::request_scan_if_wave_complete(operation, at, operation.cursor) {
         state.generation = at.index;
     }
     Ok(())
 }
 
 /// Whether a step that is not over waits for the node, or has a failure of it.
-fn waited_for(operation: &Operation, node: &kctl_shared::name::NodeId) -> bool {
-    let waits = |step: &Step| {
-        let entry = step.nodes.get(node);
-        entry.is_some_and(|e| !matches!(e.verdict, Some(Verdict::Verified | Verdict::Excused)))
-    };
+fn is_waited_for(operation: &Operation, node: &NodeId) -> bool {
     operation
-        .steps
-        .iter()
-        .any(|step| !step.is_over() && waits(step))
+        .open_steps()
+        .filter_map(|step| step.nodes.get(node))
+        .any(|entry| !matches!(entry.verdict, Some(Verdict::Verified | Verdict::Excused)))
 }

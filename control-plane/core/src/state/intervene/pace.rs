@@ -1,13 +1,17 @@
-//! `pause`, `resume`, `promote`.
+//! Applies the interventions that set the pace of an operation.
+//!
+//! - `pause` dispatches no more nodes.
+//! - `resume` ends any pause, unless failed nodes still stop the operation.
+//! - `promote` approves a finished wave. That ends its bake, and the pause that the policy asks for after it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-use super::{put_on_hold, release, rolling_back, see_status};
+use super::{ensure_not_rolling_back, mark_paused, rejection_with_status_hint, unpause};
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
-use crate::state::progress::{at_step, edit};
+use crate::state::operation::{Operation, PauseCause, Phase, StepKind};
+use crate::state::progress::{operation_at_step, operation_mut};
 
 pub(super) fn pause(
     state: &mut ClusterState,
@@ -16,7 +20,7 @@ pub(super) fn pause(
     reason: String,
 ) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
-    rolling_back(operation)?;
+    ensure_not_rolling_back(operation)?;
     if operation.phase == Phase::Paused {
         return Err(Rejection::new(
             Code::OPERATION_PAUSED,
@@ -24,25 +28,25 @@ pub(super) fn pause(
         )
         .hint(format!("kctl operation resume {id}")));
     }
-    // Fails if all steps are over: then only the end has to be recorded.
-    at_step(state, id, operation.cursor)?;
-    put_on_hold(edit(state, id)?, at, PauseCause::Person { reason });
+    // An operation whose steps are all over cannot pause: only its end has to be recorded.
+    operation_at_step(state, id, operation.cursor)?;
+    mark_paused(operation_mut(state, id)?, at, PauseCause::Person { reason });
     Ok(())
 }
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     let Some(hold) = operation.interventions.hold.clone() else {
-        return Err(see_status(
+        return Err(rejection_with_status_hint(
             id,
             Code::OPERATION_NOT_PAUSED,
             format!("operation {id} is not paused"),
         ));
     };
-    let failed = operation
+    let failed_step = operation
         .current()
-        .filter(|step| operation.stops_at(step).is_some());
-    if let Some((node, failure)) = failed.and_then(|step| step.failed_nodes().next()) {
+        .filter(|step| operation.reaction_to_failures(step).is_some());
+    if let Some((node, failure)) = failed_step.and_then(|step| step.failed_nodes().next()) {
         let message = format!(
             "operation {id} cannot continue because {node} failed: {}",
             failure.message
@@ -51,11 +55,13 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
             "kctl operation retry {id} --failed-only, kctl operation excuse {id} --node {node} -m REASON, or kctl operation abort {id}"
         )));
     }
-    let operation = edit(state, id)?;
+
+    let operation = operation_mut(state, id)?;
+    // Without an approval, the policy would pause the operation again at once.
     if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
-        approve(operation);
+        approve_current_step(operation);
     }
-    release(operation);
+    unpause(operation);
     Ok(())
 }
 
@@ -64,37 +70,50 @@ pub(super) fn promote(
     id: &OperationId,
     step: usize,
 ) -> Result<(), Rejection> {
-    let operation = at_step(state, id, step)?;
-    // Ephemeral nodes may enter a wave while it is paused.
-    let is_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
-    let over = is_refilled || operation.steps[step].open_nodes().next().is_none();
-    let failed = operation.stops_at(&operation.steps[step]).is_some();
-    let by_wave = match &operation.interventions.hold {
-        Some(hold) => matches!(hold.cause, PauseCause::Wave(_)),
-        None => {
-            let asks = matches!(operation.asks_after(step), Some(PauseCause::Wave(_)));
-            asks || operation.baking_until(step).is_some()
-        }
-    };
-    if !over || failed || !by_wave {
+    let operation = operation_at_step(state, id, step)?;
+    if !can_promote(operation, step) {
         let message = format!("operation {id} is not waiting after a wave");
-        return Err(see_status(id, Code::NOTHING_TO_PROMOTE, message));
+        return Err(rejection_with_status_hint(
+            id,
+            Code::NOTHING_TO_PROMOTE,
+            message,
+        ));
     }
-    let operation = edit(state, id)?;
-    approve(operation);
-    release(operation);
+    let operation = operation_mut(state, id)?;
+    approve_current_step(operation);
+    unpause(operation);
     Ok(())
+}
+
+/// Whether the wave at `index` has succeeded, and waits only for its bake or for a person.
+fn can_promote(operation: &Operation, index: usize) -> bool {
+    let wave = &operation.steps[index];
+    // Ephemeral nodes may enter a finished wave while it is paused.
+    let may_be_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
+    let is_finished = may_be_refilled || !wave.has_open_nodes();
+    if !is_finished || operation.reaction_to_failures(wave).is_some() {
+        return false;
+    }
+    match &operation.interventions.hold {
+        Some(pause) => matches!(pause.cause, PauseCause::Wave(_)),
+        None => {
+            let is_about_to_pause = matches!(
+                operation.required_approval(index),
+                Some(PauseCause::Wave(_))
+            );
+            is_about_to_pause || operation.baking_until(index).is_some()
+        }
+    }
 }
 
 /// Approves the current step, so that the operation continues after it. Does nothing if the wave's verified nodes have gone:
 /// their replacement needs its own bake and its own approval.
-fn approve(operation: &mut Operation) {
-    let is_replaced = |step: &Step| {
-        step.kind == StepKind::Enable
-            && step.verified_nodes().next().is_none()
-            && step.open_nodes().next().is_some()
-    };
-    if operation.churn.is_none() || !operation.current().is_some_and(is_replaced) {
+fn approve_current_step(operation: &mut Operation) {
+    let were_nodes_replaced = operation.churn.is_some()
+        && operation.current().is_some_and(|step| {
+            step.kind == StepKind::Enable && !step.has_verified_nodes() && step.has_open_nodes()
+        });
+    if !were_nodes_replaced {
         operation.interventions.promoted = Some(operation.cursor);
     }
 }

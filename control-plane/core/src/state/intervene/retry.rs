@@ -1,17 +1,17 @@
-//! `retry`: runs the interrupted step again, and the steps after it.
+//! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the steps after it.
 //!
 //! The retry appends these steps to the operation. Verified nodes stay verified.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-use super::release;
+use super::unpause;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Step, StepPhase};
-use crate::state::progress::{at_step, edit, turn};
+use crate::state::progress::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::rejections::outdated;
 
 pub(super) fn retry(
@@ -21,7 +21,7 @@ pub(super) fn retry(
     from: usize,
     mut steps: Vec<Step>,
 ) -> Result<(), Rejection> {
-    let operation = at_step(state, id, from)?;
+    let operation = operation_at_step(state, id, from)?;
     if operation.phase != Phase::Paused {
         return Err(Rejection::new(
             Code::OPERATION_NOT_PAUSED,
@@ -31,6 +31,7 @@ pub(super) fn retry(
             "kctl operation pause {id}, or wait until it ends and install again"
         )));
     }
+    // The leader resets the entries of the nodes to retry, so equal entries mean that there are none.
     if steps
         .first()
         .is_none_or(|first| first.nodes == operation.steps[from].nodes)
@@ -39,32 +40,43 @@ pub(super) fn retry(
         return Err(Rejection::new(Code::NOTHING_TO_RETRY, message)
             .hint(format!("kctl operation resume {id}")));
     }
-    if !continues(operation, from, &steps) {
+    if !is_valid_retry(operation, from, &steps) {
         return Err(
             outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
         );
     }
-    interning::steps(&state.nodes, &mut steps);
-    let operation = edit(state, id)?;
-    turn(operation, at, from, steps);
-    release(operation);
-    maintenance::leave_out(state, id);
+
+    interning::intern_steps(&state.nodes, &mut steps);
+    let operation = operation_mut(state, id)?;
+    replace_remaining_steps(operation, at, from, steps);
+    unpause(operation);
+    maintenance::drop_non_staying_nodes(state, id);
     state.generation = at.index;
     Ok(())
 }
 
 /// Whether `steps` are the remaining steps on the same nodes. In the first, each node keeps its entry or starts over.
-fn continues(operation: &Operation, from: usize, steps: &[Step]) -> bool {
-    let rest = &operation.steps[from..];
-    let same = |(index, (new, old)): (usize, (&Step, &Step))| {
-        let entries = new.nodes.iter().zip(&old.nodes);
-        new.kind == old.kind
-            && new.wave == old.wave
-            && new.nodes.len() == old.nodes.len()
-            && new.phase == StepPhase::Pending
-            && entries.into_iter().all(|((new, entry), (old, before))| {
-                new == old && (**entry == NodeStep::default() || (index == 0 && entry == before))
-            })
-    };
-    rest.len() == steps.len() && steps.iter().zip(rest).enumerate().all(same)
+fn is_valid_retry(operation: &Operation, from: usize, steps: &[Step]) -> bool {
+    let remaining_steps = &operation.steps[from..];
+    if steps.len() != remaining_steps.len() {
+        return false;
+    }
+    steps
+        .iter()
+        .zip(remaining_steps)
+        .enumerate()
+        .all(|(index, (new, old))| {
+            let mut entries = new.nodes.values().zip(old.nodes.values());
+            is_pending_copy(new, old)
+                && entries.all(|(entry, old_entry)| {
+                    **entry == NodeStep::default() || (index == 0 && entry == old_entry)
+                })
+        })
+}
+
+fn is_pending_copy(new: &Step, old: &Step) -> bool {
+    new.phase == StepPhase::Pending
+        && new.kind == old.kind
+        && new.wave == old.wave
+        && new.nodes.keys().eq(old.nodes.keys())
 }

@@ -5,7 +5,7 @@ use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::access::{SealedAuthority, TokenRecord};
+use super::access::{SealedAuthority, TokenPurpose, TokenRecord};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
@@ -32,7 +32,7 @@ pub enum AccessChange {
     RevokeToken {
         id: String,
     },
-    /// Uses a token for the certificate of a key.
+    /// Uses the token with this `id` and `hash` to get a certificate for `subject`.
     Redeem {
         id: String,
         hash: Digest,
@@ -40,7 +40,7 @@ pub enum AccessChange {
         installation: Option<Digest>,
         key: Digest,
     },
-    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so it needs no [`Admission`].
+    /// Like [`Self::Redeem`], for an ephemeral node. Its nonce names `group`, so no admission is recorded.
     RedeemEphemeral {
         id: String,
         hash: Digest,
@@ -83,8 +83,12 @@ impl AccessChange {
             | Self::CreateToken { id, token }
             | Self::ExchangeToken { id, token, .. } => {
                 let mut purpose = token.purpose.to_string();
-                // Members of earlier levels hash the plural, whatever the number.
-                if level < Level::FOUR && purpose.ends_with(", 1 time") {
+                // Members of earlier levels write "1 times", and the audit log hashes this text.
+                let is_single_use = matches!(
+                    token.purpose,
+                    TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
+                );
+                if level < Level::FOUR && is_single_use {
                     purpose.push('s');
                 }
                 format!("{id}: {purpose}, until {}", token.expires_at)

@@ -15,9 +15,10 @@ use super::operation::Operation;
 pub struct Churn {
     /// Nodes that finished steps name, but that have gone since.
     pub departed: BTreeSet<NodeId>,
-    /// Nodes that went without being asked to, after the wave in this step told them to load the release.
+    /// Nodes that ended unexpectedly after a wave told them to load the release, with the index of that
+    /// wave's step. The release may have killed them.
     pub vanished: Vec<(usize, NodeId)>,
-    /// Absent nodes that the operation had not reached when it succeeded.
+    /// Nodes that had probably ended or not started yet, and so were not reached, when the operation succeeded.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub absent: BTreeSet<NodeId>,
 }
@@ -29,6 +30,7 @@ pub enum Departure {
     Stopped,
     /// Its Kong ended by itself, or was killed.
     Crashed,
+    /// Its agent stopped reporting.
     Silent,
     /// Another start took its name.
     Replaced,

@@ -1,4 +1,7 @@
 //! The commands in the log, and the events and rejections that result from applying them.
+//!
+//! In a command, `step` and `from` are the index of the step that the leader saw as the current one. `apply`
+//! rejects the command if the operation has moved on since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +34,7 @@ pub struct LogStamp {
 }
 
 impl LogStamp {
+    /// This position as a *grant*: the mark of a permission to act, which the agent quotes in its reports.
     pub fn grant(&self) -> Grant {
         Grant {
             index: self.index,
@@ -235,6 +239,7 @@ pub enum Command {
     },
 }
 
+/// What an accepted command has done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     NodeRegistered {

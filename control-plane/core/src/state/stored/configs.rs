@@ -33,6 +33,8 @@ pub struct Configs {
     /// When each node last restored configurations, as far as the audit log has it.
     #[serde(default)]
     pub healed: BTreeMap<NodeId, Timestamp>,
+    /// Plugins whose operation has taken its last step and waits for one more comparison with Kong, each
+    /// with the release that its configurations were last fitted to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
     /// When a plugin that these revisions configure was last installed anew after a removal. The plugin's history tells
@@ -47,6 +49,7 @@ pub struct ConfigRevision {
     pub number: u32,
     /// The sealed set of configurations.
     pub set: Digest,
+    /// How many configurations the set has.
     pub count: u32,
     /// The plugins that the set configures.
     pub plugins: BTreeSet<String>,
@@ -81,7 +84,7 @@ pub struct WatchOutcome {
     pub is_worse: bool,
     /// Why the leader undoes the revision.
     pub harm: Option<Failure>,
-    /// Why it has given that up.
+    /// Why the leader has given up the undo.
     pub undo_failure: Option<Failure>,
 }
 
@@ -116,8 +119,15 @@ impl Configs {
         self.newest().filter(|r| r.count > 0 || r.applied.is_none())
     }
 
+    /// Whether the audit log already has what `node` restored at `at`.
+    pub(crate) fn is_heal_recorded(&self, node: &NodeId, at: Timestamp) -> bool {
+        self.healed
+            .get(node)
+            .is_some_and(|recorded| *recorded >= at)
+    }
+
     /// Whether an answer to `grant` is about the present task.
-    pub(in crate::state) fn answers(&self, grant: Grant) -> bool {
+    pub(in crate::state) fn is_current_grant(&self, grant: Grant) -> bool {
         self.applier
             .as_ref()
             .is_some_and(|(_, present)| *present == grant)

@@ -8,7 +8,7 @@ use kctl_shared::spec::Grant;
 use serde::{Deserialize, Serialize};
 
 use super::window::Window;
-use crate::state::audit::list;
+use crate::state::audit::join_with_commas;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeChange {
@@ -70,6 +70,7 @@ pub enum GroupChange {
 }
 
 impl NodeChange {
+    /// The verb of the audit record.
     pub fn verb(&self) -> &'static str {
         match self {
             Self::Hold { drain: false } => "node.hold",
@@ -83,16 +84,13 @@ impl NodeChange {
         }
     }
 
+    /// The detail of the audit record.
     pub fn detail(&self) -> String {
         match self {
             Self::Hold { .. } | Self::Unhold | Self::Reconcile | Self::Stay => String::new(),
             Self::LeaveWithPlugins => "keeps its plugins".into(),
-            Self::Decommission { attested } => if *attested {
-                "attested to be gone"
-            } else {
-                "once it is empty"
-            }
-            .into(),
+            Self::Decommission { attested: true } => "attested to be gone".into(),
+            Self::Decommission { attested: false } => "once it is empty".into(),
             Self::Forget { proof, .. } => proof.clone(),
             Self::Readmit { boot, .. } => format!("start {boot}"),
         }
@@ -117,20 +115,18 @@ impl GroupChange {
     pub fn detail(&self) -> String {
         match self {
             Self::Hold | Self::Unhold => String::new(),
-            Self::Windows(windows) => list(windows),
+            Self::Windows(windows) => join_with_commas(windows),
             Self::Expect(nodes) => nodes.map_or_else(|| "any number".into(), |n| n.to_string()),
-            Self::SharesDatabase(shares) => if *shares { "shared" } else { "its own" }.into(),
-            Self::ConfigsInFiles(own) => if *own {
-                "written by kctl"
-            } else {
-                "left to its owner"
-            }
-            .into(),
-            Self::HealConfigs(heal) => if *heal { "heal" } else { "report" }.into(),
+            Self::SharesDatabase(true) => "shared".into(),
+            Self::SharesDatabase(false) => "its own".into(),
+            Self::ConfigsInFiles(true) => "written by kctl".into(),
+            Self::ConfigsInFiles(false) => "left to its owner".into(),
+            Self::HealConfigs(true) => "heal".into(),
+            Self::HealConfigs(false) => "report".into(),
             Self::SecretFields { plugin, paths } => {
-                format!("{plugin}: {}", list(paths))
+                format!("{plugin}: {}", join_with_commas(paths))
             }
-            Self::Signers(keys) => list(keys),
+            Self::Signers(keys) => join_with_commas(keys),
         }
     }
 }

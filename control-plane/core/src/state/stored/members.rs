@@ -42,6 +42,7 @@ impl MemberAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub address: MemberAddress,
+    /// Whether the member is joining, voting, leaving or removed.
     pub standing: MemberState,
 }
 
@@ -57,6 +58,7 @@ pub enum MemberState {
 }
 
 impl Member {
+    /// Whether the member should be in the consensus configuration.
     pub fn is_wanted(&self) -> bool {
         matches!(self.standing, MemberState::Joining | MemberState::Voter)
     }

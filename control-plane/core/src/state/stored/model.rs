@@ -1,4 +1,7 @@
-//! The replicated state. It holds only decisions: progress, heartbeats and reports are the leader's soft state.
+//! The replicated state, [`ClusterState`], with its groups, nodes, plugins and releases.
+//!
+//! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A [`Grant`] is
+//! the log position of a decision that lets a node act.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +47,7 @@ pub struct ClusterState {
     pub operations: BTreeMap<OperationId, Operation>,
     /// Ended operations, oldest first.
     pub ended: Vec<OperationId>,
+    /// By request id.
     pub requests: BTreeMap<String, RequestRecord>,
     /// The key that seals saved entities if members are not configured with one.
     #[serde(default)]
@@ -189,6 +193,7 @@ pub struct Plugin {
     pub pinned: Option<String>,
 }
 
+/// The nodes of a group that get a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     /// All nodes of the group, including those that join later.
@@ -210,6 +215,7 @@ pub struct Node {
     pub group: GroupName,
     /// Random id, made once per installation of an agent. It distinguishes another installation from a restart.
     pub nonce: String,
+    /// The number of the agent's latest start. It grows with each restart.
     pub boot: u64,
     pub joined_at: Timestamp,
     pub facts: NodeFacts,
@@ -268,6 +274,7 @@ impl Node {
     }
 
     /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells two nodes of one name apart.
+    // RENAME: arrival_grant
     pub fn arrived(&self) -> Option<Grant> {
         self.ephemeral.is_some().then_some(self.since)
     }
@@ -278,6 +285,7 @@ impl Node {
     }
 
     /// Whether operations include the node: it is neither leaving, nor ephemeral and silent.
+    // RENAME: is_staying
     pub fn stays(&self) -> bool {
         self.leaving.is_none() && self.silent_since().is_none()
     }
@@ -291,13 +299,14 @@ impl Node {
 
     /// The grant under which a leaving node removes everything. It is newer than [`Decommissioning::grant`] if a person made
     /// the node try again. `None` if the node is not leaving.
+    // RENAME: leaving_grant
     pub fn leaves_under(&self) -> Option<Grant> {
         let leaving = self.leaving.as_ref()?;
-        Some(self.retried(leaving.grant))
+        Some(self.latest_grant(leaving.grant))
     }
 
     /// `grant`, or a later one under which a person made the node try again.
-    pub fn retried(&self, grant: Grant) -> Grant {
+    pub fn latest_grant(&self, grant: Grant) -> Grant {
         grant.max(self.anew.unwrap_or_default())
     }
 }
@@ -309,11 +318,12 @@ pub fn has_admin_api(nodes: &BTreeMap<NodeId, Node>, node: &NodeId) -> bool {
         .is_some_and(|record| record.facts.has_admin_api)
 }
 
-/// Whether any node of the step has an Admin API; with `admin` false, whether any node has none.
-pub fn any_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step, admin: bool) -> bool {
-    step.nodes
-        .keys()
-        .any(|node| has_admin_api(nodes, node) == admin)
+pub fn has_node_with_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
+    step.nodes.keys().any(|node| has_admin_api(nodes, node))
+}
+
+pub fn has_node_without_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
+    step.nodes.keys().any(|node| !has_admin_api(nodes, node))
 }
 
 /// The facts about a node's Kong that decisions need. They are replicated; data that changes often stays in memory only.
@@ -322,11 +332,13 @@ pub struct NodeFacts {
     pub has_admin_api: bool,
     /// Hash over the datastore's address; empty without a datastore.
     pub datastore: String,
+    /// For how long Kong's workers may still use an entity after its deletion.
     pub propagation_ms: u64,
 }
 
 impl NodeFacts {
     /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so the `known` ones stay.
+    // RENAME: from_report
     pub fn reported(known: Option<&Node>, kong: &KongFacts) -> Self {
         match known {
             Some(known) if kong.state != KongState::Running => known.facts.clone(),
@@ -395,6 +407,7 @@ impl ClusterState {
     }
 
     /// Whether agents write kctl's plugin configurations into the declarative files of the group's nodes.
+    // RENAME: has_configs_in_files
     pub fn configures_files(&self, group: &GroupName) -> bool {
         self.groups.get(group).is_some_and(|g| g.configs.in_files)
     }
@@ -408,6 +421,7 @@ impl ClusterState {
     }
 
     /// Whether the node is registered and [stays](Node::stays).
+    // RENAME: is_staying
     pub fn stays(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Node::stays)
     }
@@ -424,7 +438,14 @@ impl ClusterState {
             .is_some_and(|record| record.hold.is_some())
     }
 
+    pub(crate) fn is_group_held(&self, group: &GroupName) -> bool {
+        self.groups
+            .get(group)
+            .is_some_and(|record| record.hold.is_some())
+    }
+
     /// Nodes of a group that [stay](Node::stays), in order of their ids.
+    // RENAME: staying_nodes_of
     pub fn staying_in<'a>(
         &'a self,
         group: &'a GroupName,
@@ -481,10 +502,16 @@ impl ClusterState {
 
     /// The running operation that holds `plugin` in `group`.
     pub fn operation_on(&self, group: &GroupName, plugin: &PluginName) -> Option<&Operation> {
-        self.operations
-            .get(self.plugin(group, plugin)?.operation.as_ref()?)
+        self.running_operation(self.plugin(group, plugin)?)
     }
 
+    /// The operation that holds the lock on this plugin.
+    pub(crate) fn running_operation(&self, plugin: &Plugin) -> Option<&Operation> {
+        self.operations.get(plugin.operation.as_ref()?)
+    }
+
+    /// Looks up a running or ended operation.
+    ///
     /// # Errors
     /// `OPERATION_NOT_FOUND`.
     pub fn operation(&self, id: &OperationId) -> Result<&Operation, Fault> {

@@ -1,4 +1,8 @@
 //! An operation: a requested change, its ordered steps, and its progress.
+//!
+//! Each [`Step`] has an entry ([`NodeStep`]) for each of its nodes. A node is *dispatched* once its entry has
+//! a grant, and *open* until it has a [`Verdict`]. When no node is open, the step's *barrier* can pass, and the
+//! *cursor* moves on. An *entity* is one of the plugin's configurations in Kong.
 
 mod details;
 mod intervention;
@@ -43,6 +47,7 @@ pub struct Operation {
     pub previous: Option<Digest>,
     pub policy: Policy,
     pub request_id: String,
+    /// Hash over the request's body, which tells a retry from a reused id.
     pub request_body: String,
     pub reason: String,
     pub created_at: Timestamp,
@@ -165,7 +170,27 @@ impl Step {
 
     /// Nodes without a verdict.
     pub fn open_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
-        self.entries().filter(|(_, s)| s.verdict.is_none())
+        self.entries().filter(|(_, entry)| entry.verdict.is_none())
+    }
+
+    pub(crate) fn has_open_nodes(&self) -> bool {
+        self.open_nodes().next().is_some()
+    }
+
+    pub(crate) fn has_verified_nodes(&self) -> bool {
+        self.verified_nodes().next().is_some()
+    }
+
+    /// The grant with which this step was dispatched to the node, if it was.
+    pub(crate) fn grant_of(&self, node: &NodeId) -> Option<Grant> {
+        self.nodes.get(node)?.grant
+    }
+
+    pub(crate) fn last_verdict_at(&self) -> Option<Timestamp> {
+        self.nodes
+            .values()
+            .filter_map(|entry| entry.finished_at)
+            .max()
     }
 
     /// Nodes that were dispatched and have no verdict.
@@ -177,14 +202,16 @@ impl Step {
 
     pub fn verified_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
         self.entries()
-            .filter(|(_, s)| s.verdict == Some(Verdict::Verified))
+            .filter(|(_, entry)| entry.verdict == Some(Verdict::Verified))
     }
 
     pub fn failed_nodes(&self) -> impl Iterator<Item = (&NodeId, &Failure)> {
-        self.nodes.iter().filter_map(|(n, s)| match &s.verdict {
-            Some(Verdict::Failed(f)) => Some((n, f)),
-            _ => None,
-        })
+        self.nodes
+            .iter()
+            .filter_map(|(node, entry)| match &entry.verdict {
+                Some(Verdict::Failed(failure)) => Some((node, failure)),
+                _ => None,
+            })
     }
 }
 
@@ -202,6 +229,7 @@ pub enum EntityWork {
     Attach,
 }
 
+/// The progress of one node in one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStep {
     /// Set once the node may act; its spec shows the step from then on.
@@ -223,7 +251,7 @@ pub enum Verdict {
 
 impl Operation {
     /// Whether the preflight on this node starts a scratch Kong.
-    pub fn boots_on(&self, node: &NodeId) -> bool {
+    pub fn needs_scratch_kong_on(&self, node: &NodeId) -> bool {
         match self.policy.preflight {
             Preflight::Boot => true,
             Preflight::Parse => false,
@@ -234,27 +262,51 @@ impl Operation {
         }
     }
 
+    // RENAME: current_step
     pub fn current(&self) -> Option<&Step> {
         self.steps.get(self.cursor)
     }
 
+    pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(move |step| step.kind == kind)
+    }
+
+    /// The current step and those after it.
+    pub fn open_steps(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| !step.is_over())
+    }
+
+    pub(crate) fn is_in_any_step(&self, node: &NodeId) -> bool {
+        self.steps.iter().any(|step| step.nodes.contains_key(node))
+    }
+
+    /// Whether all other nodes of the operation are excused.
+    pub(crate) fn is_last_unexcused_node(&self, node: &NodeId) -> bool {
+        let excused = &self.interventions.excused;
+        self.nodes()
+            .iter()
+            .all(|other| other == node || excused.contains_key(other))
+    }
+
     /// The phase in which the operation ends once its steps are over.
     pub fn final_phase(&self) -> Phase {
-        let compensates = self
+        let has_compensating_steps = self
             .steps
             .iter()
             .any(|step| matches!(step.kind, StepKind::Restore | StepKind::Attach));
-        match (self.phase, self.interventions.aborted) {
-            (Phase::RollingBack, true) if self.kind == OperationKind::Remove && compensates => {
-                Phase::Compensated
-            }
-            (Phase::RollingBack, true) => Phase::Aborted,
-            (Phase::RollingBack, false) => Phase::Failed,
-            _ => Phase::Succeeded,
+        if self.phase != Phase::RollingBack {
+            Phase::Succeeded
+        } else if !self.interventions.aborted {
+            Phase::Failed
+        } else if self.kind == OperationKind::Remove && has_compensating_steps {
+            Phase::Compensated
+        } else {
+            Phase::Aborted
         }
     }
 
     /// Nodes that were dispatched in any step of these kinds.
+    // RENAME: dispatched_nodes
     pub fn touched(&self, kinds: &[StepKind]) -> BTreeSet<NodeId> {
         let steps = self.steps.iter().filter(|s| kinds.contains(&s.kind));
         steps
@@ -267,22 +319,23 @@ impl Operation {
     /// Whether `steps` undo everything that nodes were dispatched for, and nothing else. The leader may have expanded
     /// them before more nodes were dispatched.
     pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
-        let named = |kind: StepKind| -> BTreeSet<_> {
+        let nodes_in = |kind: StepKind| -> BTreeSet<_> {
             steps
                 .iter()
                 .filter(|s| s.kind == kind)
                 .flat_map(|s| s.nodes.keys().cloned())
                 .collect()
         };
-        let fits =
-            |s: &Step| matches!(s.kind, StepKind::Restore | StepKind::Unstage) && !s.is_over();
+        let has_only_rollback_steps = steps.iter().all(|step| {
+            matches!(step.kind, StepKind::Restore | StepKind::Unstage) && !step.is_over()
+        });
         let enabled = self.touched(&[StepKind::Enable]);
         let staged = self.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
         self.kind != OperationKind::Remove
             && !steps.is_empty()
-            && steps.iter().all(fits)
-            && named(StepKind::Restore).is_superset(&enabled)
-            && named(StepKind::Unstage).is_superset(&staged)
+            && has_only_rollback_steps
+            && nodes_in(StepKind::Restore).is_superset(&enabled)
+            && nodes_in(StepKind::Unstage).is_superset(&staged)
     }
 
     /// Whether the leader has aborted the removal for the harm that it did.
@@ -313,14 +366,14 @@ impl Operation {
     /// deleting before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current()?;
-        let attaches = self.steps[self.cursor..]
+        let will_attach = self.steps[self.cursor..]
             .iter()
             .any(|s| s.kind == StepKind::Attach);
-        let removes = self.kind == OperationKind::Remove && !self.is_past_return();
+        let is_removing = self.kind == OperationKind::Remove && !self.is_past_return();
         match step.kind {
             StepKind::Attach => Some(EntityWork::Attach),
-            _ if attaches && self.phase == Phase::RollingBack => Some(EntityWork::Watch),
-            StepKind::Detach | StepKind::Disable | StepKind::Purge if removes => {
+            _ if will_attach && self.phase == Phase::RollingBack => Some(EntityWork::Watch),
+            StepKind::Detach | StepKind::Disable | StepKind::Purge if is_removing => {
                 Some(EntityWork::Detach)
             }
             _ => None,
@@ -338,6 +391,7 @@ impl Operation {
     }
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.
+    // RENAME: is_past_point_of_no_return
     pub fn is_past_return(&self) -> bool {
         self.steps
             .iter()

@@ -36,7 +36,7 @@ impl ClusterState {
         Self::check_level(bytes).map_err(std::io::Error::other)?;
         let body = bytes.get(1..).unwrap_or_default();
         let mut state: Self = rmp_serde::from_slice(body).map_err(std::io::Error::other)?;
-        state.settle_in();
+        state.compact();
         Ok(state)
     }
 }

@@ -13,13 +13,15 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-const DAY: i64 = 24 * 60;
-const WEEK: i64 = 7 * DAY;
+/// One bit for each of [`DAYS`].
+const EVERY_DAY: u8 = 0x7f;
+const DAY_MINUTES: i64 = 24 * 60;
+const WEEK_MINUTES: i64 = 7 * DAY_MINUTES;
 const MINUTE_MS: i64 = 60_000;
 /// Monday 1970-01-05 00:00 UTC, in minutes: weeks are counted from there.
-const FIRST_MONDAY: i64 = 4 * DAY;
+const FIRST_MONDAY: i64 = 4 * DAY_MINUTES;
 /// The largest offset in use is +14:00.
-const MAX_OFFSET: i64 = 14 * 60;
+const MAX_OFFSET_MINUTES: i64 = 14 * 60;
 
 /// A weekly span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,37 +38,38 @@ pub struct Window {
 
 impl Window {
     /// Minutes of the week in UTC at which the window opens. The offset may move them below 0 or beyond a week.
-    fn opens(&self) -> impl Iterator<Item = i64> {
+    fn opening_minutes(&self) -> impl Iterator<Item = i64> {
         let days = self.days;
         let from = i64::from(self.from);
         let offset = i64::from(self.offset_minutes);
         (0..7)
             .filter(move |day| days & (1 << day) != 0)
-            .map(move |day| day * DAY + from - offset)
+            .map(move |day| day * DAY_MINUTES + from - offset)
     }
 
     fn is_open(&self, minute: i64) -> bool {
-        self.opens()
-            .any(|open| (minute - open).rem_euclid(WEEK) < i64::from(self.minutes))
+        self.opening_minutes()
+            .any(|open| (minute - open).rem_euclid(WEEK_MINUTES) < i64::from(self.minutes))
     }
 
     /// Minutes until the window opens next.
-    fn opens_in(&self, minute: i64) -> i64 {
-        self.opens()
-            .map(|open| (open - minute).rem_euclid(WEEK))
+    fn minutes_until_open(&self, minute: i64) -> i64 {
+        self.opening_minutes()
+            .map(|open| (open - minute).rem_euclid(WEEK_MINUTES))
             .min()
-            .unwrap_or(WEEK)
+            .unwrap_or(WEEK_MINUTES)
     }
 }
 
-fn minute_of(now: Timestamp) -> i64 {
+/// Minutes since Monday 00:00 UTC.
+fn minute_of_week(now: Timestamp) -> i64 {
     let minutes = i64::try_from(now.0).unwrap_or(i64::MAX) / MINUTE_MS;
-    (minutes - FIRST_MONDAY).rem_euclid(WEEK)
+    (minutes - FIRST_MONDAY).rem_euclid(WEEK_MINUTES)
 }
 
 /// Whether running plugins may be changed now; always true without any window.
 pub fn is_open(windows: &[Window], now: Timestamp) -> bool {
-    windows.is_empty() || windows.iter().any(|w| w.is_open(minute_of(now)))
+    windows.is_empty() || windows.iter().any(|w| w.is_open(minute_of_week(now)))
 }
 
 /// When the next window opens; `None` while one is open, or if there are no windows.
@@ -74,10 +77,13 @@ pub fn opens_at(windows: &[Window], now: Timestamp) -> Option<Timestamp> {
     if is_open(windows, now) {
         return None;
     }
-    let minutes = windows.iter().map(|w| w.opens_in(minute_of(now))).min()?;
-    let whole = now.0 - now.0 % MINUTE_MS.unsigned_abs();
+    let minutes = windows
+        .iter()
+        .map(|w| w.minutes_until_open(minute_of_week(now)))
+        .min()?;
+    let minute_start = now.0 - now.0 % MINUTE_MS.unsigned_abs();
     Some(Timestamp(
-        whole + u64::try_from(minutes * MINUTE_MS).unwrap_or_default(),
+        minute_start + u64::try_from(minutes * MINUTE_MS).unwrap_or_default(),
     ))
 }
 
@@ -90,87 +96,98 @@ impl FromStr for Window {
     type Err = Fault;
 
     fn from_str(text: &str) -> Result<Self, Fault> {
-        let parse = || {
-            let mut words = text.split_whitespace();
-            let days = words.next()?;
-            let span = words.next()?;
-            let offset_minutes = words.next().map_or(Some(0), offset)?;
-            let (from, to) = span.split_once('-')?;
-            let from = clock(from)?;
-            let to = clock(to)?;
-            if words.next().is_some() || from == DAY {
-                return None;
-            }
-            let minutes = if to > from {
-                to - from
-            } else {
-                to + DAY - from
-            };
-            Some(Self {
-                days: parse_days(days)?,
-                from: u16::try_from(from).ok()?,
-                minutes: u16::try_from(minutes).ok()?,
-                offset_minutes: i16::try_from(offset_minutes).ok()?,
-            })
-        };
-        parse().ok_or_else(|| invalid(text))
+        parse_window(text).ok_or_else(|| invalid(text))
     }
 }
 
-/// `HH:MM` in minutes, up to 24:00.
-fn clock(text: &str) -> Option<i64> {
-    let (hours, minutes) = text.split_once(':')?;
-    let number = |t: &str| {
-        (t.len() == 2)
-            .then(|| t.parse::<u8>().ok())
-            .flatten()
-            .map(i64::from)
+fn parse_window(text: &str) -> Option<Window> {
+    let mut words = text.split_whitespace();
+    let days = words.next()?;
+    let span = words.next()?;
+    let offset_minutes = words.next().map_or(Some(0), parse_offset)?;
+    let (from, to) = span.split_once('-')?;
+    let from = parse_time_of_day(from)?;
+    let to = parse_time_of_day(to)?;
+    if words.next().is_some() || from == DAY_MINUTES {
+        return None;
+    }
+    let minutes = if to > from {
+        to - from
+    } else {
+        to + DAY_MINUTES - from
     };
-    let hours = number(hours)?;
-    let minutes = number(minutes)?;
-    (minutes < 60 && hours * 60 + minutes <= DAY).then_some(hours * 60 + minutes)
+    Some(Window {
+        days: parse_days(days)?,
+        from: u16::try_from(from).ok()?,
+        minutes: u16::try_from(minutes).ok()?,
+        offset_minutes: i16::try_from(offset_minutes).ok()?,
+    })
 }
 
-fn offset(text: &str) -> Option<i64> {
+/// `HH:MM` in minutes, up to 24:00.
+fn parse_time_of_day(text: &str) -> Option<i64> {
+    let (hours, minutes) = text.split_once(':')?;
+    let hours = parse_two_digits(hours)?;
+    let minutes = parse_two_digits(minutes)?;
+    let total = hours * 60 + minutes;
+    (minutes < 60 && total <= DAY_MINUTES).then_some(total)
+}
+
+fn parse_two_digits(text: &str) -> Option<i64> {
+    if text.len() != 2 {
+        return None;
+    }
+    text.parse::<u8>().ok().map(i64::from)
+}
+
+fn parse_offset(text: &str) -> Option<i64> {
     if text.eq_ignore_ascii_case("utc") || text == "Z" {
         return Some(0);
     }
     let sign = if text.starts_with('-') { -1 } else { 1 };
-    let minutes = clock(text.strip_prefix(['+', '-'])?)?;
-    (minutes <= MAX_OFFSET).then_some(sign * minutes)
+    let minutes = parse_time_of_day(text.strip_prefix(['+', '-'])?)?;
+    (minutes <= MAX_OFFSET_MINUTES).then_some(sign * minutes)
 }
 
 fn parse_days(text: &str) -> Option<u8> {
     if text.eq_ignore_ascii_case("daily") {
-        return Some(0x7f);
+        return Some(EVERY_DAY);
     }
-    let day = |t: &str| DAYS.iter().position(|d| d.eq_ignore_ascii_case(t));
+    let day = |name: &str| {
+        DAYS.iter()
+            .position(|known| known.eq_ignore_ascii_case(name))
+    };
     let mut days = 0;
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let first = day(first)?;
         let last = day(last)?;
         // A range like Fri-Mon goes over the end of the week.
-        (0..=(last + 7 - first) % 7).for_each(|n| days |= 1 << ((first + n) % 7));
+        let further_days = (last + 7 - first) % 7;
+        for index in first..=first + further_days {
+            days |= 1 << (index % 7);
+        }
     }
     Some(days)
 }
 
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = || {
-            DAYS.iter()
-                .enumerate()
-                .filter(|(n, _)| self.days & (1 << n) != 0)
-                .map(|(_, d)| *d)
-        };
-        let days = if self.days == 0x7f {
+        let days = if self.days == EVERY_DAY {
             "daily".to_owned()
         } else {
-            named().collect::<Vec<_>>().join(",")
+            let names: Vec<_> = (0..DAYS.len())
+                .filter(|day| self.days & (1 << day) != 0)
+                .map(|day| DAYS[day])
+                .collect();
+            names.join(",")
         };
-        let to = self.from + self.minutes;
-        let to = if i64::from(to) > DAY { to - 1440 } else { to };
+        let end = i64::from(self.from + self.minutes);
+        let to = if end > DAY_MINUTES {
+            end - DAY_MINUTES
+        } else {
+            end
+        };
         write!(
             f,
             "{days} {:02}:{:02}-{:02}:{:02}",
@@ -181,9 +198,14 @@ impl fmt::Display for Window {
         )?;
         match self.offset_minutes {
             0 => write!(f, " UTC"),
-            m => {
-                let sign = if m < 0 { '-' } else { '+' };
-                write!(f, " {sign}{:02}:{:02}", m.abs() / 60, m.abs() % 60)
+            offset => {
+                let sign = if offset < 0 { '-' } else { '+' };
+                write!(
+                    f,
+                    " {sign}{:02}:{:02}",
+                    offset.abs() / 60,
+                    offset.abs() % 60
+                )
             }
         }
     }
@@ -269,22 +291,23 @@ mod tests {
 
     #[test]
     fn opens_at_is_the_first_moment_at_which_a_window_is_open() {
-        let mut dice: u64 = 7;
-        let mut roll = |below: u64| {
-            dice = dice
+        // A linear congruential generator with a fixed seed.
+        let mut rng_state: u64 = 7;
+        let mut random_below = |below: u64| {
+            rng_state = rng_state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
-            (dice >> 33) % below
+            (rng_state >> 33) % below
         };
         for _ in 0..20_000 {
             let window = Window {
-                days: u8::try_from(1 + roll(127)).unwrap(),
-                from: u16::try_from(roll(1440)).unwrap(),
-                minutes: u16::try_from(1 + roll(1440)).unwrap(),
-                offset_minutes: i16::try_from(roll(1560)).unwrap() - 720,
+                days: u8::try_from(1 + random_below(127)).unwrap(),
+                from: u16::try_from(random_below(1440)).unwrap(),
+                minutes: u16::try_from(1 + random_below(1440)).unwrap(),
+                offset_minutes: i16::try_from(random_below(1560)).unwrap() - 720,
             };
             assert_eq!(window.to_string().parse::<Window>().unwrap(), window);
-            let now = Timestamp(SATURDAY + roll(1_000_000_000));
+            let now = Timestamp(SATURDAY + random_below(1_000_000_000));
             if let Some(opens) = opens_at(&[window], now) {
                 let before = Timestamp(opens.0 - 1);
                 assert!(is_open(&[window], opens), "{window} {now}");

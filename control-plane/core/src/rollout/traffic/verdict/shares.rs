@@ -1,270 +1,378 @@
-//! Compares shares of answers.
+//! Finds a rise in the share of answers with 5xx or 4xx.
 //!
-//! Chance is excluded with a likelihood-ratio test, which also holds for a handful of requests. A node is judged many times in
-//! one rollout, so the limits are far stricter than for a single test.
+//! [`find_rise`] takes the same steps for each class of error:
+//!
+//! 1. **Baseline.** Choose the share to compare with, normally the node's own before the change.
+//! 2. **Significance.** Without at least weak evidence of a rise, there is no finding.
+//! 3. **Peers.** If the share rose on unchanged nodes too, the rise is *explained*.
+//! 4. **Duration.** A rise that is conclusive, stands out from the peers and lasts is *clear*. Any
+//!    other is *suspected*.
+//! 5. **Wording.** Put the figures into a sentence.
+//!
+//! [`super::statistics`] explains the test of significance.
 
 use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
-use super::{Certainty, Change, Finding, Harm, LEAST_BASELINE, past};
+use super::statistics::{Share, Significance};
+use super::{
+    Certainty, Change, Finding, Harm, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before,
+};
 
-/// Limits of the test's statistic. Chance exceeds them about once in 40, once in 2,000, and once in a million tests.
-const SUSPECT: f64 = 4.0;
-const LIKELY: f64 = 11.0;
-const CERTAIN: f64 = 22.0;
-/// Fewer bad answers prove nothing, whatever their share.
-const LEAST_BAD: u64 = 5;
-/// A rise must show in the last so many milliseconds, and before them.
-const RECENT_MS: u64 = 1_500;
-/// Other nodes with few requests get so many milliseconds to show an outage. Then weaker evidence has to do.
-const PATIENCE_MS: u64 = 8_000;
-/// The shares of 5xx and of 4xx must rise by this much, because traffic is never quite the same for two minutes.
-const SERVER_MARGIN: f64 = 0.01;
-const CLIENT_MARGIN: f64 = 0.05;
+/// The share of 5xx must rise by this much, because traffic is never quite the same for two minutes.
+const SERVER_ERROR_MARGIN: f64 = 0.01;
+/// The same for the shares of 4xx and of successes.
+const CLIENT_ERROR_MARGIN: f64 = 0.05;
+/// A single error is not even a reason to watch for longer.
+const MIN_ERRORS_TO_SUSPECT: u64 = 2;
+/// Fewer errors prove nothing, whatever their share.
+const MIN_ERRORS_TO_PROVE: u64 = 5;
+/// The baseline if neither the node nor its peers have one. It is high and rests on few answers, so
+/// only a drastic failure exceeds it.
+const PRESUMED_BASELINE: Share = Share { hits: 5, total: 20 };
+
+/// The slices of peers have other bounds, so their window begins earlier by its length divided by
+/// this. That is half a slice: a slice is up to a third of its age long.
+const PEER_WINDOW_SLACK_DIVISOR: u64 = 6;
+/// A rise on the peers explains a rise of this many times its size. The two are never equal, because
+/// bursts of requests weigh the moments of an outage differently on each node.
+const PEER_RISE_FACTOR: f64 = 2.0;
+/// The same if the peers' rise is itself significant, so that a shared cause is likely.
+const SIGNIFICANT_PEER_RISE_FACTOR: f64 = 5.0;
+/// Peers with few requests get this long to show an outage. Then weaker evidence has to do.
+const PEER_GRACE_MS: u64 = 8_000;
+/// After that time, a rise of this size needs only weak evidence against peers without errors.
 const LARGE_RISE: f64 = 0.2;
-/// The baseline of a node without any earlier request. Only 5xx that are Kong's own can be compared with it.
-const PRESUMED: Share = Share { part: 5, all: 20 };
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Share {
-    part: u64,
-    all: u64,
-}
+/// A lasting rise shows both in a last window of this length, and before it.
+const RECENT_WINDOW_MS: u64 = 1_500;
+/// A rise is fading if the last window shows no more than the whole rise divided by this.
+const FADING_DIVISOR: f64 = 3.0;
 
-impl Share {
-    fn value(self) -> f64 {
-        self.part as f64 / self.all.max(1) as f64
-    }
+/// Bots add requests: answers come at more than this multiple of their former rate.
+const BOTS_MIN_ANSWER_RATE: f64 = 1.25;
+/// Bots take no successes away: these keep more than this part of their former rate.
+const BOTS_MIN_SUCCESS_RATE: f64 = 0.75;
+/// The same for the last seconds, where a collapse shows first. So short a window varies more.
+const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 
-    /// The G statistic for "this share is higher than `base`"; 0 if it is not.
-    fn above(self, base: Self) -> f64 {
-        if self.value() <= base.value() || base.all == 0 {
-            return 0.0;
-        }
-        let both = Self {
-            part: self.part + base.part,
-            all: self.all + base.all,
-        }
-        .value();
-        let term = |seen: u64, expected: f64| {
-            if seen == 0 {
-                0.0
-            } else {
-                seen as f64 * (seen as f64 / expected).ln()
-            }
-        };
-        let side = |s: Self| {
-            term(s.part, both * s.all as f64) + term(s.all - s.part, (1.0 - both) * s.all as f64)
-        };
-        2.0 * (side(self) + side(base))
-    }
+/// Finds a rise of 5xx, and tells whether it comes from Kong itself or from upstreams.
+pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
+    let kong_rise = find_rise(change, ErrorClass::Kong5xx);
+    let kong_certainty = kong_rise.as_ref().map(|rise| rise.certainty);
+    let Rise { certainty, figures } = find_rise(change, ErrorClass::All5xx).or(kong_rise)?;
 
-    /// Whether this share is higher than `base` by the margin, and by a statistic of `limit`. Shares near one half drift most.
-    fn exceeds(self, base: Self, margin: f64, limit: f64) -> bool {
-        let drift = base.value() * (1.0 - base.value()) / 4.0;
-        self.value() - base.value() > margin + drift && self.above(base) >= limit
-    }
-}
-
-/// One kind of bad answer.
-#[derive(Clone, Copy)]
-struct Kind {
-    name: &'static str,
-    count: fn(&Counts) -> u64,
-    margin: f64,
-}
-
-impl Kind {
-    fn share(self, counts: Counts) -> Share {
-        Share {
-            part: (self.count)(&counts).min(counts.answers()),
-            all: counts.answers(),
-        }
-    }
-
-    /// The share in the node's past, or at its end if it was clearly higher then.
-    fn before(self, node: History<'_>, at: Timestamp) -> Share {
-        let node = node.up_to(at);
-        let all = self.share(past(node, at));
-        let last = self.share(node.last(JUST_BEFORE_MS));
-        let usual = if last.exceeds(all, self.margin, SUSPECT) {
-            last
-        } else {
-            all
-        };
-
-        // Trouble may have begun within these last seconds. Its full size is the baseline, or it would seem to grow.
-        let starts = node.spans().map(|(span, _)| span.start);
-        let sudden = starts
-            .take_while(|start| at.since(*start) <= JUST_BEFORE_MS)
-            .filter_map(|start| {
-                let latest = self.share(node.since(start));
-                let earlier = self.share(node.up_to(start).last(JUST_BEFORE_MS));
-                (latest.all >= LEAST_BASELINE && latest.exceeds(earlier, self.margin, CERTAIN))
-                    .then_some(latest)
-            });
-        sudden.fold(usual, |worst, share| {
-            if share.value() > worst.value() {
-                share
-            } else {
-                worst
-            }
-        })
-    }
-}
-
-pub(super) fn server_errors(change: Change<'_>) -> Option<Finding> {
-    let all = Kind {
-        name: "5xx",
-        count: |c| c.server_errors,
-        margin: SERVER_MARGIN,
+    // Blame Kong if its own 5xx alone support the finding.
+    let harm = if kong_certainty == Some(certainty) || kong_certainty == Some(Certainty::Clear) {
+        Harm::ServerErrors
+    } else {
+        Harm::UpstreamErrors
     };
-    let own = Kind {
-        count: |c| c.server_errors.saturating_sub(c.upstream_errors),
-        ..all
-    };
-
-    let of_kong = rise(change, own, Some(PRESUMED));
-    let (certainty, figures) = rise(change, all, None).or(of_kong.clone())?;
-    let is_own = of_kong.is_some_and(|(own, _)| own == certainty || own == Certainty::Clear);
     Some(Finding {
-        harm: if is_own {
-            Harm::ServerErrors
-        } else {
-            Harm::UpstreamErrors
-        },
+        harm,
         certainty,
         figures,
     })
 }
 
-pub(super) fn rejections(change: Change<'_>) -> Option<Finding> {
-    let kind = Kind {
-        name: "4xx",
-        count: |c| c.client_errors,
-        margin: CLIENT_MARGIN,
-    };
-    let (certainty, figures) = rise(change, kind, None)?;
+/// Finds a rise of 4xx in place of successes.
+pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
+    let rise = find_rise(change, ErrorClass::All4xx)?;
 
-    // A wave of bots adds requests, and as many succeed as before. Other nodes are the better witnesses of that.
-    let before = past(change.node, change.at);
-    let since = change.node.since(change.from);
-    let growth = |now: Counts, count: fn(Counts) -> u64| {
-        (count(now) * before.ms) as f64 / (count(before) * now.ms).max(1) as f64
-    };
-    let are_added = change.others.is_empty()
-        && growth(since, |c| c.answers()) > 1.25
-        && growth(since, |c| c.successes) > 0.75
-        && growth(change.node.last(JUST_BEFORE_MS), |c| c.successes) > 0.25;
-    let certainty = if are_added {
+    // Peers are better evidence of bots than the node's own rates, and `find_rise` has used them.
+    let certainty = if change.peers.is_empty() && is_wave_of_bots(change) {
         Certainty::Explained
     } else {
-        certainty
+        rise.certainty
     };
     Some(Finding {
         harm: Harm::Rejections,
         certainty,
-        figures,
+        figures: rise.figures,
     })
 }
 
-pub(super) fn successes_rose(before: Counts, since: Counts) -> bool {
-    let successes = |c: Counts| Share {
-        part: c.successes,
-        all: c.answers(),
-    };
-    successes(since).exceeds(successes(before), CLIENT_MARGIN, LIKELY)
+/// Whether a clearly larger share of the answers is a success in `later` than in `earlier`.
+pub(super) fn is_more_successful(later: Counts, earlier: Counts) -> bool {
+    success_share(later).exceeds(
+        success_share(earlier),
+        CLIENT_ERROR_MARGIN,
+        Significance::Strong,
+    )
 }
 
-/// How sure it is that the share rose, and the figures. `presumed`: the baseline if there is no other.
-fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Certainty, String)> {
-    let since = kind.share(change.node.since(change.from));
-    if since.part < 2 {
-        return None;
+fn success_share(counts: Counts) -> Share {
+    Share {
+        hits: counts.successes,
+        total: counts.answers(),
     }
+}
 
-    // Slices of other nodes have other bounds, so their window is a little wider.
-    let wider = change
-        .from
-        .minus_ms(change.node.until.since(change.from) / 6);
-    let others = kind.share(change.others.iter().map(|other| other.since(wider)).sum());
-    let own_past = kind.before(change.node, change.at);
-    let before = [own_past, others]
-        .into_iter()
-        .find(|share| share.all >= LEAST_BASELINE)
-        .or(presumed)?;
-    if !since.exceeds(before, kind.margin, SUSPECT) {
-        return None;
-    }
+/// The answers that one comparison counts as errors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ErrorClass {
+    All5xx,
+    /// The 5xx that Kong's logs do not attribute to an upstream.
+    Kong5xx,
+    All4xx,
+}
 
-    let answers = plural::count(since.all, "answer");
-    let were = plural::verb(since.part, "were");
-    let mut figures = format!(
-        "{} of {answers} {were} {} since the change",
-        since.part, kind.name
-    );
-    for (share, place) in [(own_past, "before"), (others, "on other nodes")] {
-        if share.all > 0 {
-            figures += &format!(", {} of {} {place}", share.part, share.all);
+impl ErrorClass {
+    fn name(self) -> &'static str {
+        match self {
+            Self::All5xx | Self::Kong5xx => "5xx",
+            Self::All4xx => "4xx",
         }
     }
 
-    // Bursts weigh the moments of an outage differently on each node, so a part of the rise elsewhere explains all of it.
-    let others_past = kind.share(
-        change
-            .others
-            .iter()
-            .map(|other| past(*other, change.at))
-            .sum(),
-    );
-    let their_rise = (others.value() - others_past.value()).max(0.0);
-    let factor = if others.exceeds(others_past, kind.margin, LIKELY) {
-        5.0
-    } else {
-        2.0
-    };
-    if others.all > 0 && factor * their_rise >= since.value() - before.value() {
-        return Some((Certainty::Explained, figures));
+    fn margin(self) -> f64 {
+        match self {
+            Self::All5xx | Self::Kong5xx => SERVER_ERROR_MARGIN,
+            Self::All4xx => CLIENT_ERROR_MARGIN,
+        }
     }
 
-    // Nodes may have different clients, so the share of the others is lifted to this node's level.
-    let lift = (before.value() - others_past.value()).max(0.0) * others.all as f64;
-    let expected = Share {
-        part: (others.part + lift as u64).min(others.all),
-        ..others
-    };
-    let compared = change.compared();
-    let judged = kind.share(compared.since(change.from));
-    let is_patient = compared.until.since(change.from) < PATIENCE_MS;
-    let limit = match others.part {
-        _ if change.others.is_empty() => 0.0,
-        0 if !is_patient && others.all < LEAST_BASELINE => 0.0,
-        0 if !is_patient && judged.value() > before.value() + LARGE_RISE => SUSPECT,
-        0 => LIKELY,
-        _ => CERTAIN,
-    };
-    let is_beyond_others = judged.above(expected) >= limit;
+    fn share_in(self, counts: Counts) -> Share {
+        let errors = match self {
+            Self::All5xx => counts.server_errors,
+            Self::Kong5xx => counts.server_errors.saturating_sub(counts.upstream_errors),
+            Self::All4xx => counts.client_errors,
+        };
+        Share {
+            hits: errors.min(counts.answers()),
+            total: counts.answers(),
+        }
+    }
+}
 
-    let earlier = kind.share(
-        compared
-            .up_to(compared.until.minus_ms(RECENT_MS))
-            .since(change.from),
-    );
-    let recent = kind.share(compared.last(RECENT_MS));
-    let lasts = earlier.exceeds(before, kind.margin, SUSPECT)
-        && recent.value() - before.value() > (judged.value() - before.value()) / 3.0;
+/// A [`Finding`] whose kind of harm is not decided yet.
+struct Rise {
+    certainty: Certainty,
+    figures: String,
+}
 
-    let is_clear = judged.part >= LEAST_BAD
-        && judged.exceeds(before, kind.margin, CERTAIN)
-        && lasts
-        && is_beyond_others;
-    Some((
-        if is_clear {
-            Certainty::Clear
+/// Takes the steps that the top of this file lists. Returns `None` if the share has not risen.
+fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
+    let since = class.share_in(change.node.since(change.from));
+    if since.hits < MIN_ERRORS_TO_SUSPECT {
+        return None;
+    }
+
+    let own_baseline = measure_own_baseline(change.node, change.at, class);
+    let peers_since = measure_peers_since(change, class);
+    let baseline = choose_baseline(own_baseline, peers_since, class)?;
+
+    if !since.exceeds(baseline, class.margin(), Significance::Weak) {
+        return None;
+    }
+
+    let evidence = Evidence {
+        change,
+        class,
+        baseline,
+        since,
+        comparable: class.share_in(change.comparable_history().since(change.from)),
+        peers_baseline: measure_peers_baseline(change, class),
+        peers_since,
+    };
+    let certainty = if evidence.is_explained_by_peers() {
+        Certainty::Explained
+    } else if evidence.is_conclusive() && evidence.is_above_peers() && evidence.is_lasting() {
+        Certainty::Clear
+    } else {
+        Certainty::Suspected
+    };
+
+    let figures = describe_rise(class, since, own_baseline, peers_since);
+    Some(Rise { certainty, figures })
+}
+
+/// Measures the node's share before the change: that of its last minute, or that of its last seconds
+/// if it was clearly higher then.
+fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> Share {
+    let node = node.up_to(at);
+    let mut baseline = class.share_in(measure_baseline(node, at));
+
+    let just_before = class.share_in(measure_just_before(node, at));
+    if just_before.exceeds(baseline, class.margin(), Significance::Weak) {
+        baseline = just_before;
+    }
+
+    // Trouble may have begun within these last seconds, so try each slice as its onset. The baseline
+    // must have the trouble's full size, or the trouble would seem to grow with the change.
+    let slice_starts = node.spans().map(|(span, _)| span.start);
+    for onset in slice_starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS) {
+        let before_onset = class.share_in(measure_just_before(node, onset));
+        let after_onset = class.share_in(node.since(onset));
+        let is_sudden_rise = after_onset.total >= MIN_BASELINE_ANSWERS
+            && after_onset.exceeds(before_onset, class.margin(), Significance::Conclusive);
+        if is_sudden_rise && after_onset.ratio() > baseline.ratio() {
+            baseline = after_onset;
+        }
+    }
+    baseline
+}
+
+fn measure_peers_baseline(change: Change<'_>, class: ErrorClass) -> Share {
+    let baselines = change
+        .peers
+        .iter()
+        .map(|peer| measure_baseline(*peer, change.at));
+    class.share_in(baselines.sum())
+}
+
+fn measure_peers_since(change: Change<'_>, class: ErrorClass) -> Share {
+    let window_ms = change.node.until.since(change.from);
+    let from = change.from.minus_ms(window_ms / PEER_WINDOW_SLACK_DIVISOR);
+    class.share_in(change.peers.iter().map(|peer| peer.since(from)).sum())
+}
+
+/// Chooses the best share that has enough answers to compare with.
+fn choose_baseline(own_baseline: Share, peers_since: Share, class: ErrorClass) -> Option<Share> {
+    if own_baseline.total >= MIN_BASELINE_ANSWERS {
+        Some(own_baseline)
+    } else if peers_since.total >= MIN_BASELINE_ANSWERS {
+        Some(peers_since)
+    } else if class == ErrorClass::Kong5xx {
+        Some(PRESUMED_BASELINE)
+    } else {
+        // Any share of 4xx, or of an upstream's 5xx, may be normal for this node.
+        None
+    }
+}
+
+/// The shares that decide how certain a rise is. The peers count as one sample.
+struct Evidence<'a> {
+    change: Change<'a>,
+    class: ErrorClass,
+    baseline: Share,
+    /// The node's share since the change.
+    since: Share,
+    /// The same, but only as far as all peers have reported.
+    comparable: Share,
+    peers_baseline: Share,
+    peers_since: Share,
+}
+
+impl Evidence<'_> {
+    /// Whether the peers' share rose by enough to account for the rise on this node.
+    fn is_explained_by_peers(&self) -> bool {
+        if self.peers_since.total == 0 {
+            return false;
+        }
+        let margin = self.class.margin();
+        let is_significant =
+            self.peers_since
+                .exceeds(self.peers_baseline, margin, Significance::Strong);
+        let factor = if is_significant {
+            SIGNIFICANT_PEER_RISE_FACTOR
         } else {
-            Certainty::Suspected
-        },
-        figures,
-    ))
+            PEER_RISE_FACTOR
+        };
+
+        let peer_rise = self.peers_since.rise_over(self.peers_baseline).max(0.0);
+        factor * peer_rise >= self.since.rise_over(self.baseline)
+    }
+
+    /// Whether chance is ruled out as the cause of the rise over the baseline.
+    fn is_conclusive(&self) -> bool {
+        let margin = self.class.margin();
+        self.comparable.hits >= MIN_ERRORS_TO_PROVE
+            && self
+                .comparable
+                .exceeds(self.baseline, margin, Significance::Conclusive)
+    }
+
+    /// Whether the node does significantly worse than its peers at the same time. Peers with few
+    /// requests may show no error merely by chance.
+    fn is_above_peers(&self) -> bool {
+        // Nodes may have different clients. If this node had more errors than its peers before the
+        // change, expect the same gap now.
+        let usual_gap = self.baseline.rise_over(self.peers_baseline).max(0.0);
+        let Share { hits, total } = self.peers_since;
+        let added_hits = (usual_gap * total as f64) as u64;
+        let expected = Share {
+            hits: (hits + added_hits).min(total),
+            total,
+        };
+
+        self.comparable
+            .is_significantly_above(expected, self.choose_significance_against_peers())
+    }
+
+    fn choose_significance_against_peers(&self) -> Significance {
+        if self.change.peers.is_empty() {
+            return Significance::Waived;
+        }
+        // Any error on a peer may be the first sign of a shared outage.
+        if self.peers_since.hits > 0 {
+            return Significance::Conclusive;
+        }
+        let compared_ms = self
+            .change
+            .comparable_history()
+            .until
+            .since(self.change.from);
+        if compared_ms < PEER_GRACE_MS {
+            return Significance::Strong;
+        }
+
+        // The watch is nearly over, and peers with hardly any traffic must not hide harm.
+        if self.peers_since.total < MIN_BASELINE_ANSWERS {
+            Significance::Waived
+        } else if self.comparable.ratio() > self.baseline.ratio() + LARGE_RISE {
+            Significance::Weak
+        } else {
+            Significance::Strong
+        }
+    }
+
+    /// Whether the rise began before the last window and continues in it, unlike a single hiccup.
+    fn is_lasting(&self) -> bool {
+        let history = self.change.comparable_history();
+        let window_start = history.until.minus_ms(RECENT_WINDOW_MS);
+        let earlier = self
+            .class
+            .share_in(history.up_to(window_start).since(self.change.from));
+        let recent = self.class.share_in(history.last(RECENT_WINDOW_MS));
+
+        let whole_rise = self.comparable.rise_over(self.baseline);
+        earlier.exceeds(self.baseline, self.class.margin(), Significance::Weak)
+            && recent.rise_over(self.baseline) > whole_rise / FADING_DIVISOR
+    }
+}
+
+/// For example: "45 of 46 answers were 5xx since the change, 0 of 178 before, 0 of 137 on other
+/// nodes".
+fn describe_rise(class: ErrorClass, since: Share, own_baseline: Share, peers: Share) -> String {
+    let answers = plural::count(since.total, "answer");
+    let were = plural::verb(since.hits, "were");
+    let mut figures = format!(
+        "{} of {answers} {were} {} since the change",
+        since.hits,
+        class.name()
+    );
+    for (share, place) in [(own_baseline, "before"), (peers, "on other nodes")] {
+        if share.total > 0 {
+            figures += &format!(", {} of {} {place}", share.hits, share.total);
+        }
+    }
+    figures
+}
+
+/// Whether the 4xx answer additional requests, while about as many requests succeed as before.
+fn is_wave_of_bots(change: Change<'_>) -> bool {
+    let baseline = measure_baseline(change.node, change.at);
+    let since = change.node.since(change.from);
+    let recent = change.node.last(JUST_BEFORE_MS);
+
+    compare_rates(since, baseline, Counts::answers) > BOTS_MIN_ANSWER_RATE
+        && compare_rates(since, baseline, |counts| counts.successes) > BOTS_MIN_SUCCESS_RATE
+        && compare_rates(recent, baseline, |counts| counts.successes) > BOTS_MIN_RECENT_SUCCESS_RATE
+}
+
+/// Divides the rate of `count` in `window` by its rate in `baseline`; 1 means unchanged.
+fn compare_rates(window: Counts, baseline: Counts, count: fn(&Counts) -> u64) -> f64 {
+    (count(&window) * baseline.ms) as f64 / (count(&baseline) * window.ms).max(1) as f64
 }

@@ -13,6 +13,13 @@ use kctl_shared::name::NodeId;
 
 use super::{NodeStep, Operation, Step, Verdict};
 
+/// The result of the latest edit, which the next node can reuse.
+struct CachedEdit<T> {
+    before: Arc<NodeStep>,
+    change: T,
+    after: Arc<NodeStep>,
+}
+
 impl Step {
     /// Changes the entries of `nodes`. Nodes that shared an entry and get the same change share the result. Nodes that
     /// the step does not name are ignored.
@@ -21,20 +28,23 @@ impl Step {
         nodes: impl IntoIterator<Item = (NodeId, T)>,
         edit: impl Fn(&mut NodeStep, T),
     ) {
-        // The former entry, the change, and the new entry.
-        let mut last: Option<(Arc<NodeStep>, T, Arc<NodeStep>)> = None;
+        let mut last: Option<CachedEdit<T>> = None;
         for (node, change) in nodes {
             let Some(entry) = self.nodes.get_mut(&node) else {
                 continue;
             };
             match &last {
-                Some((before, by, after)) if Arc::ptr_eq(before, entry) && *by == change => {
-                    *entry = after.clone();
+                Some(cached) if Arc::ptr_eq(&cached.before, entry) && cached.change == change => {
+                    *entry = cached.after.clone();
                 }
                 _ => {
                     let before = entry.clone();
                     edit(Arc::make_mut(entry), change.clone());
-                    last = Some((before, change, entry.clone()));
+                    last = Some(CachedEdit {
+                        before,
+                        change,
+                        after: entry.clone(),
+                    });
                 }
             }
         }
@@ -46,14 +56,15 @@ impl Step {
         let shared = std::mem::take(&mut self.nodes)
             .into_iter()
             .map(|(node, entry)| {
-                let entry = last.take().filter(|l| *l == entry).unwrap_or(entry);
+                let entry = last
+                    .take()
+                    .filter(|previous| *previous == entry)
+                    .unwrap_or(entry);
                 last = Some(entry.clone());
-                (
-                    names
-                        .get_key_value(&node)
-                        .map_or(node, |(known, _)| known.clone()),
-                    entry,
-                )
+                let node = names
+                    .get_key_value(&node)
+                    .map_or(node, |(known, _)| known.clone());
+                (node, entry)
             });
         self.nodes = shared.collect();
     }
@@ -63,24 +74,26 @@ impl Operation {
     /// Drops the entries of nodes where nothing went wrong, and counts them in each step. The outcome of the operation
     /// ([`Operation::is_partial`], [`Operation::unserved`], its failures) stays the same.
     pub fn forget_details(&mut self) {
-        let ill =
-            |entry: &NodeStep| matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused));
-        let told = self
+        let nodes_to_keep: BTreeSet<NodeId> = self
             .steps
             .iter()
             .flat_map(Step::entries)
-            .filter(|(_, entry)| ill(entry));
-        let told: BTreeSet<NodeId> = told.map(|(node, _)| node.clone()).collect();
+            .filter(|(_, entry)| {
+                matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
+            })
+            .map(|(node, _)| node.clone())
+            .collect();
         let departed = self
             .churn
             .take()
             .map(|churn| churn.departed)
             .unwrap_or_default();
         for step in &mut self.steps {
+            // Ephemeral nodes that have gone are dropped first, so that they are not counted.
             step.nodes
-                .retain(|node, _| told.contains(node) || !departed.contains(node));
+                .retain(|node, _| nodes_to_keep.contains(node) || !departed.contains(node));
             let before = step.nodes.len();
-            step.nodes.retain(|node, _| told.contains(node));
+            step.nodes.retain(|node, _| nodes_to_keep.contains(node));
             step.forgotten += before - step.nodes.len();
         }
     }

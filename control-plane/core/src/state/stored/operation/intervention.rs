@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Step, StepKind};
 
-/// Most interventions in one operation; more must come from a script that runs in a circle.
+/// The most interventions in one operation. More than that can only come from a script in a loop.
 pub const MAX_NOTES: usize = 1_000;
 
-/// A person's request to a running operation. The leader expands the steps of those that need some.
+/// A person's request to a running operation. For a retry or an abort, the leader computes the `steps` that
+/// replace those from index `from` on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Intervention {
     /// Dispatches no more nodes. Nodes that already act may finish.
@@ -69,6 +70,7 @@ pub struct RequestKey {
     pub body: String,
 }
 
+/// What the interventions so far have left in an operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Interventions {
@@ -103,12 +105,14 @@ pub enum PauseCause {
     Failure(Failure),
 }
 
+/// Why and since when an operation goes on without a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excuse {
     pub reason: String,
     pub at: Timestamp,
 }
 
+/// One line in an operation's list of interventions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterventionNote {
     pub at: Timestamp,

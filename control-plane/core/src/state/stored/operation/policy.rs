@@ -20,7 +20,9 @@ pub struct Policy {
     pub waves: Vec<String>,
     /// Nodes of a wave that may be between dispatch and verdict at the same time; at least 1.
     pub max_parallel: usize,
+    /// How many nodes of a step may fail before `on_failure` applies.
     pub max_failures: usize,
+    /// How long a node may take from its dispatch to its verdict.
     pub node_deadline_ms: u64,
     #[serde(default)]
     pub preflight: Preflight,
@@ -58,7 +60,7 @@ pub struct Policy {
 
 impl Policy {
     /// Whether agents watch the new release.
-    pub fn watches(&self) -> bool {
+    pub fn is_watched(&self) -> bool {
         self.traffic != TrafficCheck::Off || !self.probes.is_empty()
     }
 }
@@ -126,39 +128,44 @@ impl Operation {
     }
 
     /// What the failures of `step` lead to; `None` if the barrier may be passed in spite of them.
-    pub fn stops_at(&self, step: &Step) -> Option<OnFailure> {
+    pub fn reaction_to_failures(&self, step: &Step) -> Option<OnFailure> {
         let failures = step.failed_nodes().count();
-        if failures == 0 || (failures <= self.policy.max_failures && !self.is_hopeless()) {
+        if failures == 0 || (failures <= self.policy.max_failures && !self.has_no_node_left()) {
             return None;
         }
         match self.policy.on_failure {
             // If no node is left, continuing would report a success on no node.
-            OnFailure::Continue => self.is_hopeless().then_some(OnFailure::Rollback),
+            OnFailure::Continue => self.has_no_node_left().then_some(OnFailure::Rollback),
             other => Some(other),
         }
     }
 
     /// Every node has failed or was excused.
-    fn is_hopeless(&self) -> bool {
+    fn has_no_node_left(&self) -> bool {
         let unserved = self.unserved();
         self.nodes().iter().all(|node| unserved.contains(node))
     }
 
-    /// Nodes whose latest verdict on the way forward is not `Verified`.
+    /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not count.
+    // RENAME: missed_nodes
     pub fn unserved(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
-        let forward = |s: &&Step| {
+        let forward_steps = self.steps.iter().filter(|step| {
             !matches!(
-                s.kind,
+                step.kind,
                 StepKind::Restore | StepKind::Unstage | StepKind::Attach
             )
-        };
-        for (node, entry) in self.steps.iter().filter(forward).flat_map(|s| &s.nodes) {
+        });
+        for (node, entry) in forward_steps.flat_map(Step::entries) {
             match entry.verdict {
-                Some(Verdict::Failed(_) | Verdict::Excused) => nodes.insert(node.clone()),
-                Some(Verdict::Verified) => nodes.remove(node),
-                None => false,
-            };
+                Some(Verdict::Failed(_) | Verdict::Excused) => {
+                    nodes.insert(node.clone());
+                }
+                Some(Verdict::Verified) => {
+                    nodes.remove(node);
+                }
+                None => {}
+            }
         }
         nodes
     }
@@ -172,56 +179,61 @@ impl Operation {
     /// policy has no bake time, or if a person promoted the wave.
     pub fn baking_until(&self, index: usize) -> Option<Timestamp> {
         let step = self.steps.get(index).filter(|s| s.kind.in_waves())?;
-        let follows = index + 1 < self.steps.len();
-        let bakes =
-            self.policy.bake_ms > 0 && follows && self.interventions.promoted != Some(index);
-        let settled = step.nodes.values().filter_map(|n| n.finished_at).max();
-        settled
-            .filter(|_| bakes)
-            .map(|at| at.plus_ms(self.policy.bake_ms))
+        let is_last_step = index + 1 == self.steps.len();
+        if self.policy.bake_ms == 0 || is_last_step || self.interventions.promoted == Some(index) {
+            return None;
+        }
+        Some(step.last_verdict_at()?.plus_ms(self.policy.bake_ms))
     }
 
     /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has it.
-    pub fn asks_after(&self, index: usize) -> Option<PauseCause> {
-        let step = self
-            .steps
-            .get(index)
-            .filter(|_| self.interventions.promoted != Some(index))?;
-        if self.stops_after(index) {
+    pub fn required_approval(&self, index: usize) -> Option<PauseCause> {
+        let step = self.steps.get(index)?;
+        if self.interventions.promoted == Some(index) {
+            return None;
+        }
+        if self.has_to_stop_after(index) {
             return Some(PauseCause::Step(step.kind));
         }
-        let asked = step.kind.in_waves() && self.policy.pause_after.contains(&step.wave);
-        asked.then_some(PauseCause::Wave(step.wave))
+        let needs_approval = step.kind.in_waves() && self.policy.pause_after.contains(&step.wave);
+        needs_approval.then_some(PauseCause::Wave(step.wave))
     }
 
-    /// Whether step `index` is the last wave of the step to stop after. A person is asked only once, even if a
-    /// re-created entity makes the removal start over.
-    fn stops_after(&self, index: usize) -> bool {
-        let ends = |i: usize, step: &Step| {
-            let next = self.steps.get(i + 1);
-            Some(step.kind) == self.policy.stop_after && next.is_none_or(|n| n.kind != step.kind)
-        };
-        let mut before = self.steps.iter().enumerate().take(index);
-        self.steps.get(index).is_some_and(|step| ends(index, step))
-            && !before.any(|(i, step)| step.phase == StepPhase::Done && ends(i, step))
+    /// Whether the removal has to stop after step `index`. A person is asked only once, even if a re-created
+    /// entity makes the removal start over.
+    fn has_to_stop_after(&self, index: usize) -> bool {
+        self.is_stop_point(index)
+            && !(0..index).any(|earlier| {
+                self.steps[earlier].phase == StepPhase::Done && self.is_stop_point(earlier)
+            })
+    }
+
+    /// Whether step `index` is the last wave of the kind that [`Policy::stop_after`] names.
+    fn is_stop_point(&self, index: usize) -> bool {
+        let kind = self.steps[index].kind;
+        let is_last_wave = self
+            .steps
+            .get(index + 1)
+            .is_none_or(|next| next.kind != kind);
+        self.policy.stop_after == Some(kind) && is_last_wave
     }
 
     /// The latest time at which a node got a verdict, a step began or ended, or a person intervened.
-    pub fn progressed_at(&self) -> Timestamp {
-        let settled = self
+    pub fn last_progress_at(&self) -> Timestamp {
+        let verdict_times = self
             .steps
             .iter()
             .flat_map(|s| s.nodes.values())
             .filter_map(|n| n.finished_at);
-        let steps = self
+        let step_times = self
             .steps
             .iter()
             .flat_map(|s| [s.started_at, s.finished_at])
             .flatten();
-        let notes = self.interventions.notes.iter().map(|n| n.at);
-        settled
-            .chain(steps)
-            .chain(notes)
+        let intervention_times = self.interventions.notes.iter().map(|n| n.at);
+        verdict_times
+            .chain(step_times)
+            .chain(intervention_times)
             .max()
             .unwrap_or_default()
             .max(self.created_at)

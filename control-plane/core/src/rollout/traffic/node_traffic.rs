@@ -1,0 +1,338 @@
+//! One node's traffic report on the leader's clock, and what it shows about a change.
+//!
+//! [`NodeTraffic::judge`] runs the statistics of [`verdict`] on the node's timeline. It also finds
+//! *side effects*: uncaught errors that other plugins began to throw with the change.
+//!
+//! An agent reports times by its own clock. The leader aligns the two clocks by taking the end of the
+//! timeline to be the moment at which it arrived.
+
+use std::ops::Range;
+
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{History, JUST_BEFORE_MS};
+use kctl_shared::traffic::{LuaError, TrafficReport};
+
+use super::lua_errors;
+use super::verdict::{self, Certainty, Change, Finding, Harm};
+use crate::rollout::fleet::Fleet;
+use crate::state::model::ClusterState;
+use crate::state::operation::Phase;
+
+/// A node with traffic reports more often than this.
+const MAX_REPORT_AGE_MS: u64 = 4_500;
+/// A peer must have had a request within this time.
+const MAX_PEER_IDLE_MS: u64 = 30_000;
+/// More peers add nothing to a comparison.
+const MAX_PEERS: usize = 16;
+/// A node had steady traffic if it had requests in two consecutive windows of this length.
+const STEADY_WINDOW_MS: u64 = 3_000;
+/// An error is new if it did not occur for this long before a change.
+const QUIET_MS: u64 = 600_000;
+/// How long peers get to show the same error.
+const PEER_ERROR_DELAY_MS: u64 = 1_000;
+/// How long the errors of a change may go on after it was reverted.
+const AFTERMATH_MS: u64 = 15_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NodeTraffic<'a> {
+    pub node: &'a NodeId,
+    /// Its times are on the node's clock.
+    pub report: &'a TrafficReport,
+    /// The report's timeline on the leader's clock.
+    pub history: History<'a>,
+}
+
+/// A node with the findings about one change.
+pub(super) struct JudgedNode<'a> {
+    pub traffic: NodeTraffic<'a>,
+    pub changed_at: Timestamp,
+    /// Gravest first.
+    pub findings: Vec<Finding>,
+}
+
+/// The occurrences of an error that has not ended, on the leader's clock.
+#[derive(Clone, Copy, Default)]
+struct ErrorSeries {
+    first: Timestamp,
+    latest: Timestamp,
+}
+
+impl<'a> NodeTraffic<'a> {
+    /// Returns `None` if the node's agent has measured nothing.
+    pub fn of(fleet: &'a Fleet, node: &NodeId) -> Option<Self> {
+        let (node, agent) = fleet.reports.get_key_value(node)?;
+        let report = agent.status.traffic.as_ref()?;
+        if report.timeline.slices.is_empty() {
+            return None;
+        }
+        Some(Self {
+            node,
+            report,
+            history: report.timeline.ending_at(agent.measured_at),
+        })
+    }
+
+    /// The nodes that serve a group's configurations: its own, and its data planes in other groups.
+    pub fn of_serving_nodes(
+        state: &'a ClusterState,
+        fleet: &'a Fleet,
+        group: &GroupName,
+    ) -> Vec<Self> {
+        let cluster = state
+            .nodes_of(group)
+            .find_map(|(node, _)| hybrid_cluster(fleet, node));
+        state
+            .nodes
+            .iter()
+            .filter(|(node, record)| {
+                record.group == *group
+                    || (cluster.is_some() && hybrid_cluster(fleet, node) == cluster)
+            })
+            .filter_map(|(node, _)| Self::of(fleet, node))
+            .collect()
+    }
+
+    /// Selects up to [`MAX_PEERS`] of `nodes` that have traffic now.
+    pub fn select_peers(
+        fleet: &'a Fleet,
+        nodes: impl Iterator<Item = &'a NodeId>,
+        now: Timestamp,
+    ) -> Vec<Self> {
+        nodes
+            .filter_map(|node| Self::of(fleet, node))
+            .filter(|peer| peer.is_fresh(now) && peer.history.last(MAX_PEER_IDLE_MS).requests > 0)
+            .take(MAX_PEERS)
+            .collect()
+    }
+
+    pub fn is_fresh(&self, now: Timestamp) -> bool {
+        now.since(self.history.until) < MAX_REPORT_AGE_MS
+    }
+
+    /// Whether a change meets traffic here. The time before it counts too, because a harmful change
+    /// may keep requests from ending.
+    pub fn is_busy(&self, changed_at: Timestamp, now: Timestamp) -> bool {
+        self.is_fresh(now) && (self.report.busy || self.had_steady_traffic(changed_at))
+    }
+
+    fn had_steady_traffic(&self, at: Timestamp) -> bool {
+        let end = at.min(self.history.until);
+        let middle = end.minus_ms(STEADY_WINDOW_MS);
+        let start = middle.minus_ms(STEADY_WINDOW_MS);
+        self.history.between(middle..end).requests > 0
+            && self.history.between(start..middle).requests > 0
+    }
+
+    /// Finds what is or may be worse here since a change in `group`, gravest first. The `peers` did
+    /// not get the change at that time.
+    pub fn judge(
+        &self,
+        state: &ClusterState,
+        group: &GroupName,
+        changed_at: Timestamp,
+        peers: &[Self],
+    ) -> Vec<Finding> {
+        let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
+        let mut findings = verdict::judge(Change {
+            node: self.history,
+            at: changed_at,
+            from: changed_at,
+            peers: &peer_histories,
+        });
+        for finding in &mut findings {
+            if finding.harm == Harm::Crashes {
+                finding.figures += &format!("; the last one exited {}", self.report.last_crash);
+            }
+        }
+
+        findings.extend(self.find_side_effect(state, group, changed_at, peers));
+        findings.sort_by_key(|finding| finding.harm);
+        findings
+    }
+
+    /// Finds the most frequent error that began with the change, and that no peer has.
+    fn find_side_effect(
+        &self,
+        state: &ClusterState,
+        group: &GroupName,
+        changed_at: Timestamp,
+        peers: &[Self],
+    ) -> Option<Finding> {
+        let error = self
+            .report
+            .errors
+            .iter()
+            .filter(|error| lua_errors::has_plugin(error))
+            .filter(|error| !lua_errors::has_own_operation(state, group, error))
+            .filter(|error| self.is_new_error(state, error, changed_at))
+            .filter(|error| {
+                !peers
+                    .iter()
+                    .any(|peer| peer.has_same_error(error, changed_at))
+            })
+            .max_by_key(|error| error.count)?;
+
+        // After a fix, requests that used to fail early reach other plugins and their errors.
+        if verdict::has_success_rate_risen(self.history, changed_at) {
+            return None;
+        }
+
+        let began_at = self.series(error).unwrap_or_default().first.max(changed_at);
+        let due_on_peers = began_at.plus_ms(PEER_ERROR_DELAY_MS);
+        let certainty = if peers.iter().all(|peer| peer.history.until >= due_on_peers) {
+            Certainty::Clear
+        } else {
+            Certainty::Suspected
+        };
+        let figures = format!(
+            "{} began to throw errors: {}",
+            error.plugin,
+            error.message()
+        );
+        Some(Finding {
+            harm: Harm::Throws,
+            certainty,
+            figures,
+        })
+    }
+
+    /// Quotes the most frequent relevant line that plugins have logged since `since`, as a clause to
+    /// append to a message; empty if there is none. The quote has only the words that all such log
+    /// entries share, so it reveals nothing of a single request.
+    pub fn quote_log(&self, since: Timestamp, is_relevant: impl Fn(&LuaError) -> bool) -> String {
+        let most_frequent = self
+            .report
+            .logged
+            .iter()
+            .filter(|line| is_relevant(line) && self.has_occurred_since(line, since))
+            .max_by_key(|line| line.count);
+        let Some(line) = most_frequent else {
+            return String::new();
+        };
+        format!(
+            "; {} logs: {}:{}: {}",
+            line.plugin,
+            line.file,
+            line.line,
+            line.pattern.trim_end()
+        )
+    }
+
+    /// Whether the error began with the change. Occurrences during an earlier change that was reverted
+    /// do not make it an old error, or the second try of a harmful change would pass.
+    fn is_new_error(&self, state: &ClusterState, error: &LuaError, changed_at: Timestamp) -> bool {
+        let Some(series) = self.series(error) else {
+            return false;
+        };
+        if series.first < changed_at && !self.has_returned(state, series, changed_at) {
+            return false;
+        }
+        let Some(earlier) = error.earlier.map(|at| self.leader_time(at)) else {
+            return true;
+        };
+        changed_at.since(earlier) > QUIET_MS
+            || self.is_in_reverted_change(state, earlier, changed_at)
+    }
+
+    /// Whether the errors stopped when an earlier change was reverted, and came back with this change.
+    /// If it follows within seconds, the agent reports both as one series.
+    fn has_returned(
+        &self,
+        state: &ClusterState,
+        series: ErrorSeries,
+        changed_at: Timestamp,
+    ) -> bool {
+        let from = series.first.max(changed_at.minus_ms(JUST_BEFORE_MS));
+        let had_stopped = self
+            .history
+            .within(from..series.latest)
+            .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0);
+        series.latest >= changed_at
+            && had_stopped
+            && self.is_in_reverted_change(state, series.first, changed_at)
+            // This change itself falls into the aftermath of a reverted one.
+            && self.is_in_reverted_change(state, changed_at, changed_at)
+    }
+
+    /// Whether `moment` lies in a change that was reverted by `reverted_by`, or in its aftermath.
+    fn is_in_reverted_change(
+        &self,
+        state: &ClusterState,
+        moment: Timestamp,
+        reverted_by: Timestamp,
+    ) -> bool {
+        let Some(record) = state.nodes.get(self.node) else {
+            return false;
+        };
+        list_reverted_changes(state, &record.group).any(|change| {
+            let with_aftermath = change.start..change.end.plus_ms(AFTERMATH_MS);
+            change.end <= reverted_by && with_aftermath.contains(&moment)
+        })
+    }
+
+    /// Whether this node has had an error at the same source line since `since`.
+    fn has_same_error(&self, error: &LuaError, since: Timestamp) -> bool {
+        self.report
+            .errors
+            .iter()
+            .filter(|own| {
+                own.plugin == error.plugin && own.file == error.file && own.line == error.line
+            })
+            .any(|own| self.has_occurred_since(own, since))
+    }
+
+    fn has_occurred_since(&self, error: &LuaError, since: Timestamp) -> bool {
+        self.series(error)
+            .is_some_and(|series| series.latest >= since)
+    }
+
+    fn series(&self, error: &LuaError) -> Option<ErrorSeries> {
+        let (first, latest) = error.ongoing?;
+        Some(ErrorSeries {
+            first: self.leader_time(first),
+            latest: self.leader_time(latest),
+        })
+    }
+
+    /// Converts a time of the node's clock to the leader's, capped at the end of the timeline.
+    pub fn leader_time(&self, node_time: Timestamp) -> Timestamp {
+        let age_ms = self.report.timeline.until.since(node_time);
+        self.history.until.minus_ms(age_ms)
+    }
+
+    /// Like [`Self::leader_time`], but also for a time after the node's last measurement.
+    pub fn uncapped_leader_time(&self, node_time: Timestamp) -> Timestamp {
+        let beyond_timeline_ms = node_time.since(self.report.timeline.until);
+        self.leader_time(node_time).plus_ms(beyond_timeline_ms)
+    }
+}
+
+/// The hybrid Kong cluster that the node belongs to, if any.
+fn hybrid_cluster<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
+    let cluster = fleet.status(node)?.kong.cluster.as_str();
+    (!cluster.is_empty()).then_some(cluster)
+}
+
+/// Lists when unsuccessful operations and undone revisions of configurations were in effect.
+fn list_reverted_changes(
+    state: &ClusterState,
+    group: &GroupName,
+) -> impl Iterator<Item = Range<Timestamp>> {
+    let operations = state
+        .operations
+        .values()
+        .filter(move |operation| operation.group == *group && operation.phase != Phase::Succeeded)
+        .filter_map(|operation| Some(operation.created_at..operation.finished_at?));
+
+    // All groups count here, because data planes may be in another group than their configurations.
+    let revisions = state
+        .groups
+        .values()
+        .flat_map(|group| group.configs.revisions.windows(2))
+        .filter_map(|pair| match pair {
+            [revision, next] if next.undo_to.is_some() => Some(revision.at..next.at),
+            _ => None,
+        });
+    operations.chain(revisions)
+}

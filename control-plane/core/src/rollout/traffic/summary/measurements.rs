@@ -1,0 +1,151 @@
+//! The clauses of a traffic summary that all kinds of change share: what got worse without stopping
+//! the change, and what the nodes could not measure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::attention::names;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural;
+use kctl_shared::timeline::Counts;
+use kctl_shared::traffic::TrafficReport;
+
+use crate::rollout::traffic::later;
+use crate::rollout::traffic::node_traffic::JudgedNode;
+use crate::rollout::traffic::verdict::{self, Harm, MIN_BASELINE_ANSWERS};
+
+/// Describes findings, other 5xx, growing memory and gaps in the measurements, in this order.
+pub(super) fn describe_measurements(nodes: &[JudgedNode<'_>]) -> Vec<String> {
+    let mut clauses = Vec::new();
+
+    // The first node with a kind of harm stands for all others.
+    let mut reported_codes = BTreeSet::new();
+    for node in nodes {
+        for finding in &node.findings {
+            // The first moments after a reload are always slow.
+            let may_be_warm_up = finding.harm == Harm::Slowness && finding.is_suspected();
+            if !may_be_warm_up && reported_codes.insert(finding.harm.code()) {
+                clauses.push(format!("on {} {}", node.traffic.node, finding.figures));
+            }
+        }
+    }
+
+    if !reported_codes.contains(&Harm::ServerErrors.code()) {
+        clauses.extend(describe_server_errors_without_rise(nodes));
+    }
+    clauses.extend(nodes.iter().find_map(describe_memory_growth));
+    clauses.extend(describe_gaps(nodes));
+    clauses
+}
+
+fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<String> {
+    let total: Counts = nodes
+        .iter()
+        .map(|node| node.traffic.history.since(node.changed_at))
+        .sum();
+    let errors = total.server_errors;
+    if errors == 0 {
+        return None;
+    }
+    let answers = plural::count(total.answers(), "answer");
+    let were = plural::verb(errors, "were");
+    Some(format!("{errors} of {answers} {were} 5xx, no clear rise"))
+}
+
+fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
+    let growth = later::describe_growth(node.traffic.history.growth()?);
+    Some(format!("on {} {growth}", node.traffic.node))
+}
+
+/// A check that a node's measurements did not allow.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Gap {
+    effect: &'static str,
+    cause: &'static str,
+}
+
+/// Describes each gap once, with all nodes that have it.
+fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
+    let mut nodes_by_gap: BTreeMap<Gap, Vec<&str>> = BTreeMap::new();
+    for node in nodes {
+        for gap in find_gaps(node) {
+            nodes_by_gap
+                .entry(gap)
+                .or_default()
+                .push(node.traffic.node.as_str());
+        }
+    }
+    nodes_by_gap
+        .iter()
+        .map(|(gap, nodes)| format!("{} on {} ({})", gap.effect, names(nodes), gap.cause))
+        .collect()
+}
+
+fn find_gaps(node: &JudgedNode<'_>) -> Vec<Gap> {
+    let since = node.traffic.history.since(node.changed_at);
+    if since.requests == 0 {
+        return Vec::new();
+    }
+    let baseline = verdict::measure_baseline(node.traffic.history, node.changed_at);
+
+    let mut gaps = Vec::new();
+    if since.outage_ms > 0 {
+        gaps.push(Gap {
+            effect: "some requests not checked",
+            cause: "the database was unreachable",
+        });
+    }
+    let are_most_statuses_unknown = 2 * since.answers() < since.requests;
+    if are_most_statuses_unknown {
+        gaps.push(Gap {
+            effect: "status codes not measured",
+            cause: "no readable access log",
+        });
+    }
+    if since.readings + since.waited_ms + baseline.readings == 0 {
+        gaps.push(Gap {
+            effect: "time not measured",
+            cause: "no Status or Admin API",
+        });
+    }
+    if baseline.requests < MIN_BASELINE_ANSWERS {
+        gaps.push(Gap {
+            effect: "4xx and time not compared",
+            cause: "no requests before",
+        });
+    }
+    gaps
+}
+
+/// Names the nodes whose agents sent no timeline, if there are any.
+pub(super) fn describe_unmeasured(nodes: &[&str]) -> Option<String> {
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "answers, time and crashes not measured on {} (no figures from the agent)",
+        names(nodes)
+    ))
+}
+
+/// A node whose agent cannot read Kong's error log.
+pub(super) struct UnreadableLog<'a> {
+    node: &'a NodeId,
+    reason: &'a str,
+}
+
+impl<'a> UnreadableLog<'a> {
+    pub fn of(node: &'a NodeId, report: &'a TrafficReport) -> Option<Self> {
+        let reason = report.unreadable.as_deref()?;
+        Some(Self { node, reason })
+    }
+}
+
+/// Names the nodes, with the reason of the first one.
+pub(super) fn describe_unreadable_logs(logs: &[UnreadableLog<'_>]) -> Option<String> {
+    let reason = logs.first()?.reason;
+    let nodes: Vec<_> = logs.iter().map(|log| log.node.as_str()).collect();
+    Some(format!(
+        "cannot read the error log on {} ({reason})",
+        names(&nodes)
+    ))
+}

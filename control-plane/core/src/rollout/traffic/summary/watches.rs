@@ -1,0 +1,211 @@
+//! Words the traffic summary of an install or upgrade.
+//!
+//! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the agent
+//! has counted since it loaded the release.
+
+use kctl_shared::attention::names;
+use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
+use kctl_shared::plural::count;
+use kctl_shared::traffic::{LuaError, Watch};
+
+use super::measurements::{
+    UnreadableLog, describe_measurements, describe_unmeasured, describe_unreadable_logs,
+};
+use super::{OLDER_MEMBER, UNCHECKED};
+use crate::rollout::PlanningRound;
+use crate::rollout::fleet::Liveness;
+use crate::rollout::traffic::node_traffic::JudgedNode;
+use crate::rollout::traffic::release::ReleaseTraffic;
+use crate::rollout::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};
+use crate::rollout::traffic::{lua_errors, traffic_report};
+use crate::state::operation::{Operation, Step, StepKind, TrafficCheck};
+
+/// Describes what was checked in `wave` and in the waves before it.
+pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> String {
+    let policy = &round.operation.policy;
+    let coverage = Coverage::collect(round, wave);
+
+    let mut clauses = match policy.traffic {
+        TrafficCheck::Off if round.state.feature_level < Level::THREE => {
+            vec![OLDER_MEMBER.to_owned()]
+        }
+        TrafficCheck::Off => vec![UNCHECKED.to_owned()],
+        TrafficCheck::Report | TrafficCheck::Enforce => describe_traffic(round, &coverage),
+    };
+    if !policy.probes.is_empty() {
+        clauses.push(describe_probes(&coverage.watches));
+    }
+    if policy.is_watched() && !coverage.unwatched_nodes.is_empty() {
+        let nodes = names(&coverage.unwatched_nodes);
+        clauses.push(format!("not checked on {nodes} (no report from the agent)"));
+    }
+    if policy.bake_ms > 0 && !has_any_node_baked(round.operation, wave) {
+        clauses.push("no bake (there is only one wave)".into());
+    }
+    clauses.join("; ")
+}
+
+/// The verified nodes, sorted by how much their agents could observe.
+#[derive(Default)]
+struct Coverage<'a> {
+    watched_nodes: Vec<&'a NodeId>,
+    unwatched_nodes: Vec<&'a str>,
+    watches: Vec<&'a Watch>,
+    /// Those of `is_watched` whose node has a readable error log.
+    watches_with_log: Vec<&'a Watch>,
+    unreadable_logs: Vec<UnreadableLog<'a>>,
+}
+
+impl<'a> Coverage<'a> {
+    fn collect(round: &PlanningRound<'a>, wave: &'a Step) -> Self {
+        let mut coverage = Self::default();
+        let waves = passed_waves(round.operation).chain([wave]);
+        for (node, entry) in waves.flat_map(Step::verified_nodes) {
+            if round.operation.has_departed(node) {
+                continue;
+            }
+            let is_lost = round.fleet.liveness(node, round.now) == Liveness::Lost;
+            match reported_watch(round, node, entry) {
+                Some(watch) if !is_lost => coverage.add_watch(round, node, watch),
+                _ => coverage.unwatched_nodes.push(node.as_str()),
+            }
+        }
+        coverage
+    }
+
+    fn add_watch(&mut self, round: &PlanningRound<'a>, node: &'a NodeId, watch: &'a Watch) {
+        self.watched_nodes.push(node);
+        self.watches.push(watch);
+        match traffic_report(round.fleet, node).and_then(|report| UnreadableLog::of(node, report)) {
+            Some(log) => self.unreadable_logs.push(log),
+            None => self.watches_with_log.push(watch),
+        }
+    }
+}
+
+fn describe_traffic(round: &PlanningRound<'_>, coverage: &Coverage<'_>) -> Vec<String> {
+    let watches = &coverage.watches_with_log;
+    let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = watches
+        .iter()
+        .flat_map(|watch| &watch.errors)
+        .partition(|error| lua_errors::has_plugin(error));
+
+    let mut clauses = Vec::new();
+    if !watches.is_empty() {
+        clauses.push(describe_requests_and_errors(round, watches, &plugin_errors));
+    }
+    clauses.extend(describe_timer_errors(&timer_errors));
+    clauses.extend(describe_unreadable_logs(&coverage.unreadable_logs));
+    clauses.extend(describe_timelines(round, &coverage.watched_nodes));
+    clauses
+}
+
+fn describe_requests_and_errors(
+    round: &PlanningRound<'_>,
+    watches: &[&Watch],
+    errors: &[&LuaError],
+) -> String {
+    let errors = describe_plugin_errors(round, errors);
+    if let Some(no_traffic) = describe_missing_traffic(round, watches) {
+        // Without traffic, "no errors" would claim a check that did not happen.
+        return match errors {
+            Some(errors) => format!("{no_traffic}, {errors}"),
+            None => no_traffic.into(),
+        };
+    }
+
+    let requests = match watches
+        .iter()
+        .filter_map(|watch| watch.requests)
+        .sum::<u64>()
+    {
+        0 => "requests not counted (no access log or Status API)".into(),
+        requests => count(requests, "request"),
+    };
+    format!("{requests}, {}", errors.as_deref().unwrap_or("no errors"))
+}
+
+/// Says that no request has run the release, if that is known.
+fn describe_missing_traffic(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<&'static str> {
+    let steps = &round.operation.steps;
+    if steps.iter().any(|step| step.kind == StepKind::Attach) {
+        Some("no traffic seen (the configurations came back last; check with kctl status)")
+    } else if !is_plugin_in_use(round) {
+        Some("no traffic seen (the plugin has no configurations)")
+    } else if watches.iter().all(|watch| watch.requests == Some(0)) {
+        Some("no traffic seen")
+    } else {
+        None
+    }
+}
+
+/// Describes the errors that did not stop the operation, if there are any.
+fn describe_plugin_errors(round: &PlanningRound<'_>, errors: &[&LuaError]) -> Option<String> {
+    let total = errors
+        .iter()
+        .map(|error| error.count)
+        .reduce(u64::saturating_add)?;
+    let total = count(total, "error");
+    let new_error = errors
+        .iter()
+        .find(|error| lua_errors::is_new_in_release(round, error));
+    Some(match new_error {
+        Some(error) => format!("{total}, such as {}", error.message()),
+        None => format!("no new errors ({total} that the former release had too)"),
+    })
+}
+
+fn describe_timer_errors(errors: &[&LuaError]) -> Option<String> {
+    let example = errors.first()?.message();
+    let total: u64 = errors.iter().map(|error| error.count).sum();
+    let total = count(total, "timer error");
+    Some(format!(
+        "{total} that Kong's log assigns to no plugin, such as {example}"
+    ))
+}
+
+fn describe_timelines(round: &PlanningRound<'_>, nodes: &[&NodeId]) -> Vec<String> {
+    let release = ReleaseTraffic::of_round(round);
+    let mut judged_nodes = Vec::new();
+    let mut unmeasured_nodes = Vec::new();
+    for node in nodes {
+        match release.changed.get(node) {
+            Some(changed) => judged_nodes.push(JudgedNode {
+                traffic: changed.traffic,
+                changed_at: changed.loaded_at,
+                findings: release.judge(node),
+            }),
+            // Older agents report a watch, but no timeline.
+            None => unmeasured_nodes.push(node.as_str()),
+        }
+    }
+
+    let mut clauses = describe_measurements(&judged_nodes);
+    clauses.extend(describe_unmeasured(&unmeasured_nodes));
+    clauses
+}
+
+fn describe_probes(watches: &[&Watch]) -> String {
+    let passed: u64 = watches
+        .iter()
+        .map(|watch| u64::from(watch.probes_passed))
+        .sum();
+    let probes = count(passed, "probe");
+    let nodes_without_proxy = watches
+        .iter()
+        .filter(|watch| watch.probes_passed == 0)
+        .count();
+    if nodes_without_proxy == 0 {
+        return format!("{probes} passed");
+    }
+    let nodes = count(nodes_without_proxy, "node");
+    format!("{probes} passed, none sent on {nodes} without a proxy")
+}
+
+/// A wave bakes only if another step follows it, so `--bake` may have had no effect.
+fn has_any_node_baked(operation: &Operation, current_wave: &Step) -> bool {
+    let has_next_step = operation.cursor + 1 < operation.steps.len();
+    passed_waves(operation).any(Step::has_verified_nodes)
+        || (has_next_step && current_wave.has_verified_nodes())
+}

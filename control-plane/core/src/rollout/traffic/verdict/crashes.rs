@@ -1,0 +1,62 @@
+//! Finds workers that crash since a change.
+//!
+//! If no worker crashed before, neither here nor on the peers, a single crash is clear harm.
+//! Otherwise the crashes must be several times as frequent.
+
+use kctl_shared::plural;
+use kctl_shared::timeline::Counts;
+
+use super::{Certainty, Change, Finding, Harm, measure_baseline, measure_just_before};
+
+/// Crashes must exceed those of the baseline, and those of the peers, by this factor.
+const CRASH_FACTOR: u64 = 4;
+/// Fewer crashes give no rate that could be compared with an earlier one.
+const MIN_CRASHES_FOR_RATE: u64 = 3;
+
+pub(super) fn find_crashes(change: Change<'_>) -> Option<Finding> {
+    let baseline = measure_baseline(change.node, change.at);
+    let since = change.node.since(change.from);
+    if since.crashes == 0
+        || !has_higher_crash_rate(since, baseline)
+        || !has_higher_crash_rate(since, measure_just_before(change.node, change.at))
+    {
+        return None;
+    }
+
+    let peer_crashes: u64 = change
+        .peers
+        .iter()
+        .map(|peer| peer.since(change.from).crashes)
+        .sum();
+    let certainty = if CRASH_FACTOR * peer_crashes >= since.crashes {
+        Certainty::Explained
+    } else if change.comparable_history().since(change.from).crashes == 0 {
+        // The peers have not reported on the time of these crashes yet.
+        Certainty::Suspected
+    } else {
+        Certainty::Clear
+    };
+
+    let workers = plural::count(since.crashes, "worker");
+    let mut figures = format!(
+        "{workers} crashed since the change, {} before",
+        baseline.crashes
+    );
+    if !change.peers.is_empty() {
+        figures += &format!(", {peer_crashes} on other nodes");
+    }
+    Some(Finding {
+        harm: Harm::Crashes,
+        certainty,
+        figures,
+    })
+}
+
+fn has_higher_crash_rate(since: Counts, before: Counts) -> bool {
+    if before.crashes == 0 {
+        return true;
+    }
+    // Compares crashes per millisecond, multiplied out to stay in integers.
+    since.crashes >= MIN_CRASHES_FOR_RATE
+        && since.crashes * before.ms > CRASH_FACTOR * before.crashes * since.ms
+}

@@ -1,0 +1,87 @@
+//! Estimates the mean latency of requests, which Kong's default logs do not have.
+//!
+//! The agent keeps asking Kong how many requests are in flight; each answer is a *reading*.
+//!
+//! ```text
+//! latency      = service time + wait for a worker
+//! service time = requests in flight / rate of requests      (Little's law)
+//! ```
+//!
+//! For example, 4 requests in flight at 200 requests a second take 20 ms each. The wait for a worker
+//! is the time that a reading took, because the agent's request waits as long as a client's.
+//!
+//! Websockets and long polls are in flight too, and would make all requests seem slow. These
+//! *long-lived connections* show as a level below which the readings never fall, and are subtracted.
+
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
+
+/// The lowest of a few readings lies about this many standard deviations below their mean.
+const LOWEST_READING_DEVIATIONS: f64 = 2.0;
+
+/// Estimates the latency from `from` on, for display. Returns `None` if the agent cannot measure it.
+pub fn estimate_latency_ms(node: History<'_>, from: Timestamp) -> Option<f64> {
+    let counts = node.since(from);
+    if !is_measured(counts) {
+        return None;
+    }
+    let long_lived_connections = if has_lost_long_lived_connections(node, from) {
+        0.0
+    } else {
+        find_lowest_reading(node, from.minus_ms(JUST_BEFORE_MS))
+    };
+    Some(latency_ms(counts, long_lived_connections))
+}
+
+/// Whether the agent got a reading, or at least waited for one.
+pub(super) fn is_measured(counts: Counts) -> bool {
+    counts.readings + counts.waited_ms > 0
+}
+
+pub(super) fn latency_ms(counts: Counts, long_lived_connections: f64) -> f64 {
+    service_time_ms(counts, long_lived_connections) + worker_wait_ms(counts)
+}
+
+/// The mean time from when a worker accepts a request until the request ends.
+pub(super) fn service_time_ms(counts: Counts, long_lived_connections: f64) -> f64 {
+    mean_in_flight(counts, long_lived_connections) * counts.ms as f64
+        / counts.requests.max(1) as f64
+}
+
+pub(super) fn worker_wait_ms(counts: Counts) -> f64 {
+    counts.waited_ms as f64 / counts.readings.max(1) as f64
+}
+
+/// The mean number of ordinary requests in flight.
+pub(super) fn mean_in_flight(counts: Counts, long_lived_connections: f64) -> f64 {
+    let mean_reading = counts.in_flight as f64 / counts.readings.max(1) as f64;
+    (mean_reading - long_lived_connections).max(0.0)
+}
+
+/// Estimates the long-lived connections at the end of the node's history.
+///
+/// The lowest reading alone would count steady traffic too. But only ordinary requests make the
+/// readings vary, by the square root of their number. So the variation tells how many there are.
+pub(super) fn estimate_long_lived_connections(node: History<'_>) -> f64 {
+    let mean = mean_in_flight(node.last(JUST_BEFORE_MS), 0.0);
+    let lowest = find_lowest_reading(node, node.until.minus_ms(JUST_BEFORE_MS));
+    let standard_deviation = (mean - lowest) / LOWEST_READING_DEVIATIONS;
+    let ordinary_requests = standard_deviation.powi(2);
+    lowest.min(mean - ordinary_requests).max(0.0)
+}
+
+/// Finds the lowest reading from `from` on; 0 if there is none.
+pub(super) fn find_lowest_reading(node: History<'_>, from: Timestamp) -> f64 {
+    node.within(from..node.until)
+        .filter_map(|slice| slice.least_in_flight)
+        .min()
+        .unwrap_or_default() as f64
+}
+
+/// Whether no connection from before `since` can be left: Kong has reloaded, and the old workers,
+/// which keep such connections, have exited.
+pub(super) fn has_lost_long_lived_connections(node: History<'_>, since: Timestamp) -> bool {
+    let newest = node.spans().next();
+    let has_old_workers = newest.is_some_and(|(_, slice)| slice.has_old_workers);
+    !has_old_workers && node.reloads().any(|reload| reload >= since)
+}

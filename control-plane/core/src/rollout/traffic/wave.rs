@@ -1,0 +1,374 @@
+//! Acts on the traffic during the waves of an install or upgrade.
+//!
+//! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed. Nodes stay
+//!   watched until the operation ends, so harm in an earlier wave stops a later one.
+//! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
+//!
+//! The log needs no command of its own for this. Harm becomes an ordinary failure of a node, and a
+//! passed check becomes part of the wave's summary.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::codes::Code;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{Failure, KongState, NodeStatus};
+use kctl_shared::traffic::{WATCH_REQUESTS, Watch};
+
+use super::release::ReleaseTraffic;
+use super::verdict::Harm;
+use super::watch::{WatchLength, WatchProgress};
+use super::{lua_errors, removal};
+use crate::rollout::batch::waiting_on_batch;
+use crate::rollout::fleet::Liveness;
+use crate::rollout::{PlanningRound, WaitingOn, on_failure};
+use crate::state::batch;
+use crate::state::command::Command;
+use crate::state::operation::{
+    NodeStep, OnFailure, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck, Verdict,
+};
+use crate::state::progress::settle_command;
+
+/// Plans the reaction to harm and to failed probes, if there are any.
+pub(in crate::rollout) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    if !is_watched_wave(round, step) {
+        return None;
+    }
+    let traffic = ReleaseTraffic::of_round(round);
+    fail_unproven_nodes(round, &traffic, step)
+        .or_else(|| fail_verified_nodes(round, &traffic, step))
+        .or_else(|| fail_for_earlier_wave(round, &traffic))
+}
+
+/// Fails nodes whose workers crash or hang, without waiting for a proof that may never come.
+fn fail_unproven_nodes(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+    wave: &Step,
+) -> Option<Command> {
+    if !is_enforced(round) {
+        return None;
+    }
+    let verdicts = wave.acting_nodes().filter_map(|node| {
+        let failure =
+            traffic.find_failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
+        Some((node.clone(), Verdict::Failed(failure)))
+    });
+    settle_command(round.state, round.operation, verdicts.collect())
+}
+
+fn fail_verified_nodes(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+    wave: &Step,
+) -> Option<Command> {
+    let failures = find_failures(round, traffic, wave);
+    if failures.is_empty() {
+        return None;
+    }
+    Some(round.relapse_command(failures))
+}
+
+/// Fails the operation as a whole if a passed wave now has too many failures. Its nodes cannot fail
+/// one by one, because verdicts behind a barrier are final.
+fn fail_for_earlier_wave(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+) -> Option<Command> {
+    let policy = &round.operation.policy;
+    let (node, failure) = passed_waves(round.operation).find_map(|wave| {
+        let mut failures = find_failures(round, traffic, wave);
+        if failures.len() + wave.failed_nodes().count() <= policy.max_failures {
+            return None;
+        }
+        failures.pop_first()
+    })?;
+
+    // A person who resumed the operation after such a pause has accepted the harm.
+    if was_paused_for(round.operation, &node, &failure.code)
+        || policy.on_failure == OnFailure::Continue
+    {
+        return None;
+    }
+    let failure = on_failure::attribute_to_node(&node, &failure);
+    Some(on_failure::pause_or_roll_back(
+        round,
+        policy.on_failure,
+        failure,
+    ))
+}
+
+/// Whether the operation has paused before because `node` failed with `code`.
+///
+/// **This parses a stored sentence**, because the note of a pause stores neither fact in a field. Its
+/// reason is `CODE NODE: MESSAGE`: [`on_failure::attribute_to_node`] writes the node, and
+/// `state::intervene::pause_by_policy` the code. A field would need a new feature level, and this
+/// function would have to stay for older notes.
+fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
+    let prefix = format!("{code} {node}: ");
+    let notes = &operation.interventions.notes;
+    notes.iter().any(|note| note.reason.starts_with(&prefix))
+}
+
+/// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.
+fn find_failures(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+    wave: &Step,
+) -> BTreeMap<NodeId, Failure> {
+    wave.verified_nodes()
+        .filter_map(|(node, entry)| {
+            Some((node.clone(), find_failure(round, traffic, node, entry)?))
+        })
+        .collect()
+}
+
+fn find_failure(
+    round: &PlanningRound<'_>,
+    traffic: &ReleaseTraffic<'_>,
+    node: &NodeId,
+    entry: &NodeStep,
+) -> Option<Failure> {
+    let watch = reported_watch(round, node, entry);
+    if is_enforced(round) {
+        let harm = watch
+            .and_then(|watch| find_new_error(round, watch))
+            .or_else(|| traffic.find_failure(node, |_| true));
+        if harm.is_some() {
+            return harm;
+        }
+    }
+    let probe_failure = watch?.probe_failure.clone()?;
+    Some(Failure::new(Code::PROBE_FAILED, probe_failure))
+}
+
+/// Finds the release's most frequent error that the former release did not have.
+fn find_new_error(round: &PlanningRound<'_>, watch: &Watch) -> Option<Failure> {
+    let error = watch
+        .errors
+        .iter()
+        .filter(|error| {
+            lua_errors::has_plugin(error) && lua_errors::is_new_in_release(round, error)
+        })
+        .max_by_key(|error| error.count)?;
+
+    let Operation {
+        plugin, version, ..
+    } = round.operation;
+    let symptom = if error.is_exit {
+        "crashes"
+    } else {
+        "throws errors"
+    };
+    let message = format!("{plugin} {version} {symptom}: {}", error.message());
+    Some(Failure::new(lua_errors::code_of(error), message))
+}
+
+/// Returns why the barrier after `step` waits for traffic, if it does.
+pub(in crate::rollout) fn check_watches(
+    round: &PlanningRound<'_>,
+    step: &Step,
+) -> Option<WaitingOn> {
+    removal::check_watch_after_wave(round, step)
+        .or_else(|| check_own_watches(round, step))
+        .or_else(|| check_sibling_watches(round, step))
+}
+
+/// The operations of a batch wait for each other's watches, because none can roll back once one has
+/// ended.
+fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
+    if !is_watched_wave(round, step) {
+        return None;
+    }
+    for sibling in batch::siblings(round.state, round.operation) {
+        let Some(sibling_step) = sibling.current() else {
+            continue;
+        };
+        let sibling_round = PlanningRound {
+            operation: sibling,
+            waiting: Vec::new(),
+            ..*round
+        };
+        if let Some(waiting) = check_own_watches(&sibling_round, sibling_step) {
+            return Some(waiting);
+        }
+        if plan_stop(&sibling_round, sibling_step).is_some() {
+            let message = format!(
+                "{} is changed by the same command and fails",
+                sibling.plugin
+            );
+            return Some(waiting_on_batch(round.operation, message));
+        }
+    }
+    None
+}
+
+/// Returns the wait for the first node of the wave whose watch is still open.
+fn check_own_watches(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let is_promoted = operation.interventions.promoted == Some(operation.cursor);
+    if !is_watched_wave(round, wave) || operation.policy.traffic == TrafficCheck::Off || is_promoted
+    {
+        return None;
+    }
+
+    let wave_watch = WaveWatch {
+        round,
+        traffic: ReleaseTraffic::of_round(round),
+        length: choose_watch_length(round),
+        is_plugin_in_use: is_plugin_in_use(round),
+    };
+    let (node, entry) = wave
+        .verified_nodes()
+        .find(|(node, entry)| wave_watch.is_open(node, entry))?;
+
+    let message = format!(
+        "watching what clients get from {}, for {WATCH_REQUESTS} requests or {} s",
+        operation.plugin,
+        wave_watch.length.limit_ms().div_ceil(1000)
+    );
+    Some(WaitingOn {
+        node: Some(node.clone()),
+        reason: Code::WATCHING_TRAFFIC,
+        message,
+        since: entry.finished_at.unwrap_or(round.now),
+    })
+}
+
+fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
+    let mut earlier_watches = passed_waves(round.operation)
+        .flat_map(Step::verified_nodes)
+        .filter_map(|(node, entry)| reported_watch(round, node, entry));
+    if round.operation.policy.traffic == TrafficCheck::Report
+        || earlier_watches.any(|watch| watch.requests != Some(0))
+    {
+        WatchLength::Brief
+    } else {
+        WatchLength::Full
+    }
+}
+
+/// What the watches of all nodes of a wave have in common.
+struct WaveWatch<'a> {
+    round: &'a PlanningRound<'a>,
+    traffic: ReleaseTraffic<'a>,
+    length: WatchLength,
+    is_plugin_in_use: bool,
+}
+
+impl WaveWatch<'_> {
+    fn is_open(&self, node: &NodeId, entry: &NodeStep) -> bool {
+        let round = self.round;
+        if round.fleet.liveness(node, round.now) == Liveness::Lost || self.is_overdue(node, entry) {
+            return false;
+        }
+        let Some(watch) = reported_watch(round, node, entry) else {
+            // After a restart of the agent or an election, the report is still to come.
+            return self.is_plugin_in_use
+                && entry
+                    .grant
+                    .is_some_and(|grant| round.answer(node, grant).is_none());
+        };
+        let Some(watched_ms) = watch.watched_ms else {
+            // The node is known to be idle.
+            return false;
+        };
+
+        let progress = WatchProgress {
+            length: self.length,
+            watched_ms,
+            requests: watch.requests,
+            is_plugin_in_use: self.is_plugin_in_use,
+            has_lagging_peer: self.traffic.has_lagging_peer(node),
+        };
+        progress.is_open(|| is_enforced(round) && self.traffic.is_harm_suspected(node))
+    }
+
+    /// Whether the watch should have ended a whole node deadline ago, so that waiting is futile.
+    fn is_overdue(&self, node: &NodeId, entry: &NodeStep) -> bool {
+        let round = self.round;
+        let Some(verified_at) = entry.finished_at else {
+            return false;
+        };
+        // A watch starts over when the database is back.
+        let started_at = round.current_report(node).map_or(verified_at, |report| {
+            verified_at.max(report.database_changed_at)
+        });
+        round.now.since(started_at)
+            > round.operation.policy.node_deadline_ms + self.length.limit_ms()
+    }
+}
+
+/// Whether Kong may have configurations of the plugin. If no node can tell, it may.
+pub(super) fn is_plugin_in_use(round: &PlanningRound<'_>) -> bool {
+    let operation = round.operation;
+    // A plugin that no node had before cannot have configurations from before.
+    let mut is_usage_known = operation.previous.is_none() && !operation.adopt;
+
+    for status in round.group_statuses().chain(hybrid_cluster_statuses(round)) {
+        let kong = &status.kong;
+        let watch = status
+            .traffic
+            .as_ref()
+            .and_then(|traffic| traffic.watches.get(&operation.plugin));
+        if kong.in_use.contains(operation.plugin.as_str())
+            || watch.is_some_and(|watch| watch.configured)
+        {
+            return true;
+        }
+        // A running Kong has a version only if its Admin API answered. The version of a stopped Kong
+        // comes from its disk, and proves nothing.
+        is_usage_known |=
+            kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
+    }
+    !is_usage_known
+}
+
+/// The statuses of all nodes in the group's hybrid Kong cluster, if it has one. The configurations of
+/// data planes are known to their control plane, which may be in another group.
+fn hybrid_cluster_statuses<'a>(
+    round: &PlanningRound<'a>,
+) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
+    let reports = &round.fleet.reports;
+    let cluster = round
+        .group_statuses()
+        .map(|status| &status.kong.cluster)
+        .find(|cluster| !cluster.is_empty());
+    cluster.into_iter().flat_map(move |cluster| {
+        reports
+            .values()
+            .map(|report| &report.status)
+            .filter(move |status| status.kong.cluster == *cluster)
+    })
+}
+
+fn is_watched_wave(round: &PlanningRound<'_>, step: &Step) -> bool {
+    step.kind == StepKind::Enable
+        && round.operation.phase == Phase::Progressing
+        && round.operation.policy.is_watched()
+}
+
+/// Whether harm fails nodes, rather than being only reported.
+fn is_enforced(round: &PlanningRound<'_>) -> bool {
+    round.operation.policy.traffic == TrafficCheck::Enforce && !Mutant::HarmIgnored.is_planted()
+}
+
+pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &Step> {
+    operation
+        .steps
+        .iter()
+        .filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
+}
+
+/// The watch that the node's agent reports, if it answers the grant of `entry`.
+pub(super) fn reported_watch<'a>(
+    round: &PlanningRound<'a>,
+    node: &NodeId,
+    entry: &NodeStep,
+) -> Option<&'a Watch> {
+    let traffic = round.current_report(node)?.status.traffic.as_ref()?;
+    traffic
+        .watches
+        .get(&round.operation.plugin)
+        .filter(|watch| Some(watch.grant) == entry.grant)
+}

@@ -1,0 +1,179 @@
+//! Keeps each node in the right step when a group changes under an operation: a node joins, or gains or
+//! loses its Admin API.
+//!
+//! An Admin API must not accept a configuration that some node cannot run. So in a removal, the nodes
+//! with an Admin API drop the plugin first, and after an abort they get it back last. The nodes of one
+//! step act in any order, so the two kinds of node need separate steps.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+
+use super::model::{
+    Node, Target, has_admin_api, has_node_with_admin_api, has_node_without_admin_api,
+};
+use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+
+/// Adds a node that joins during an operation to the last open step that changes what runs. Its agent
+/// stages and preflights on its own before it enables.
+pub(super) fn add_joining_node(
+    operation: &mut Operation,
+    nodes: &BTreeMap<NodeId, Node>,
+    node: &NodeId,
+) {
+    // An ephemeral node that the operation names may have gone and returned.
+    let is_target = operation.target == Target::AllNodes
+        || (operation.churn.is_some() && operation.target.includes(node));
+    if !is_target || operation.interventions.excused.contains_key(node) {
+        return;
+    }
+
+    for &kind in steps_to_join(operation) {
+        // Check each kind by itself: a readmitted node may be in the purge step already, but run the
+        // plugin that its wave has dropped.
+        if operation
+            .steps
+            .iter()
+            .any(|step| is_open(step, kind) && step.nodes.contains_key(node))
+        {
+            continue;
+        }
+        let Some(last) = operation.steps.iter().rposition(|step| is_open(step, kind)) else {
+            continue;
+        };
+        let step = &mut operation.steps[last];
+        if kind == StepKind::Disable
+            && !has_admin_api(nodes, node)
+            && has_node_with_admin_api(nodes, step)
+        {
+            add_after_step(&mut operation.steps, last, node);
+        } else {
+            step.nodes.insert(node.clone(), Arc::default());
+        }
+    }
+}
+
+fn steps_to_join(operation: &Operation) -> &'static [StepKind] {
+    match operation.kind {
+        _ if Mutant::JoinersSkipOperations.is_planted() => &[],
+        OperationKind::Remove if Mutant::JoinersSkipRemovals.is_planted() => &[],
+        // An aborted removal re-creates entities only when this node has the plugin too.
+        OperationKind::Remove if operation.phase == Phase::RollingBack => &[StepKind::Restore],
+        OperationKind::Install | OperationKind::Upgrade => &[StepKind::Enable],
+        OperationKind::Remove => &[StepKind::Disable, StepKind::Purge],
+    }
+}
+
+/// Moves a node to the right wave of a removal after it gained or lost its Admin API. That happens
+/// when an agent started before its Kong, or when another machine took over the name.
+pub(super) fn reorder_node(
+    operation: &mut Operation,
+    nodes: &BTreeMap<NodeId, Node>,
+    node: &NodeId,
+) {
+    let steps = &mut operation.steps;
+    move_between_waves(steps, StepKind::Disable, node, |id| {
+        has_admin_api(nodes, id)
+    });
+    move_between_waves(steps, StepKind::Restore, node, |id| {
+        !has_admin_api(nodes, id)
+    });
+}
+
+/// Moves `node` among the waves of `kind`, so that every node that `goes_early` precedes the others.
+/// A node that is already dispatched stays where it is.
+fn move_between_waves(
+    steps: &mut Vec<Step>,
+    kind: StepKind,
+    node: &NodeId,
+    goes_early: impl Fn(&NodeId) -> bool,
+) {
+    let Some(own_wave) = steps
+        .iter()
+        .rposition(|step| is_open(step, kind) && is_undispatched(step, node))
+    else {
+        return;
+    };
+
+    if goes_early(node) {
+        // The node cannot overtake a wave that has begun.
+        let first_late_wave = steps.iter().position(|step| {
+            is_open(step, kind) && step.started_at.is_none() && !step.nodes.keys().all(&goes_early)
+        });
+        if let Some(index) = first_late_wave
+            && index <= own_wave
+        {
+            steps[own_wave].nodes.remove(node);
+            steps.insert(index, Step::new(kind, steps[index].wave, [node.clone()]));
+        }
+    } else {
+        let last_early_wave = steps
+            .iter()
+            .rposition(|step| is_open(step, kind) && step.nodes.keys().any(&goes_early));
+        if let Some(index) = last_early_wave
+            && own_wave <= index
+        {
+            steps[own_wave].nodes.remove(node);
+            add_after_step(steps, index, node);
+        }
+    }
+}
+
+/// Sorts the waves of a removal that is about to begin, so that nodes with an Admin API drop the plugin
+/// first. The leader may have expanded the steps before it knew which nodes have one.
+pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>) {
+    let is_wave = |step: &Step| step.kind == StepKind::Disable;
+    let is_out_of_order = steps
+        .iter()
+        .filter(|step| is_wave(step))
+        .skip_while(|wave| !has_node_without_admin_api(nodes, wave))
+        .any(|wave| has_node_with_admin_api(nodes, wave));
+    if !is_out_of_order || Mutant::DisableOrderReversed.is_planted() {
+        return;
+    }
+
+    // Take the waves out, and split each in two.
+    let first_index = steps.iter().position(is_wave).unwrap_or_default();
+    let mut admin_waves: Vec<Vec<NodeId>> = Vec::new();
+    let mut other_waves = Vec::new();
+    for wave in steps.extract_if(.., |step| is_wave(step)) {
+        let (admin_nodes, other_nodes) = wave
+            .nodes
+            .into_keys()
+            .partition(|id| has_admin_api(nodes, id));
+        admin_waves.push(admin_nodes);
+        other_waves.push(other_nodes);
+    }
+
+    let waves = admin_waves
+        .into_iter()
+        .chain(other_waves)
+        .filter(|wave| !wave.is_empty());
+    let sorted_steps = (1..)
+        .zip(waves)
+        .map(|(number, wave)| Step::new(StepKind::Disable, number, wave));
+    steps.splice(first_index..first_index, sorted_steps);
+}
+
+/// Adds the node to the step after `index` if that is of the same kind, and else to a new step there.
+fn add_after_step(steps: &mut Vec<Step>, index: usize, node: &NodeId) {
+    let Step { kind, wave, .. } = steps[index];
+    match steps.get_mut(index + 1) {
+        Some(next) if next.kind == kind => {
+            next.nodes.insert(node.clone(), Arc::default());
+        }
+        _ => steps.insert(index + 1, Step::new(kind, wave + 1, [node.clone()])),
+    }
+}
+
+fn is_open(step: &Step, kind: StepKind) -> bool {
+    step.kind == kind && !step.is_over()
+}
+
+fn is_undispatched(step: &Step, node: &NodeId) -> bool {
+    step.nodes
+        .get(node)
+        .is_some_and(|entry| entry.grant.is_none() && entry.verdict.is_none())
+}

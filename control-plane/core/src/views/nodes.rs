@@ -1,0 +1,218 @@
+//! The view of a node: its state, its Kong, its plugins, and the *conditions* that need attention.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1;
+use kctl_shared::spec::{FoundPlugin, PluginStatus, StepWord};
+
+use super::{ViewSources, maintenance};
+use crate::desired::node_spec;
+use crate::rollout::clones;
+use crate::rollout::fleet::{AgentReport, LOST_MS, Liveness, RejectedAgent};
+
+impl ViewSources<'_> {
+    /// Registered nodes, and nodes whose agents are being rejected.
+    pub fn node_ids(&self) -> BTreeSet<NodeId> {
+        let rejected_nodes = self
+            .fleet
+            .refused
+            .iter()
+            .filter(|(_, r)| self.is_still_connecting(r))
+            .map(|(id, _)| id);
+        self.state
+            .nodes
+            .keys()
+            .chain(rejected_nodes)
+            .cloned()
+            .collect()
+    }
+
+    /// Whether a rejected agent still tries to connect, which it does every few seconds.
+    fn is_still_connecting(&self, refused: &RejectedAgent) -> bool {
+        self.now.since(refused.since) < LOST_MS
+    }
+
+    pub fn node(&self, id: &NodeId) -> v1::NodeView {
+        let liveness = self.fleet.liveness(id, self.now);
+        let group = self
+            .state
+            .nodes
+            .get(id)
+            .map(|n| n.group.to_string())
+            .unwrap_or_default();
+        let mut view = v1::NodeView {
+            id: id.to_string(),
+            group,
+            state: NodeState::from(liveness).into(),
+            ..Default::default()
+        };
+
+        if let Some(refused) = self
+            .fleet
+            .refused
+            .get(id)
+            .filter(|r| self.is_still_connecting(r))
+        {
+            view.state = maintenance::rejected_state(refused.why).into();
+            view.group = refused.group.to_string();
+            view.conditions = vec![maintenance::rejected_condition(id, refused)];
+            return view;
+        }
+
+        // For a live node this changes all the time and tells nothing.
+        if !matches!(liveness, Liveness::Live | Liveness::Unknown) {
+            view.last_seen = Some(self.fleet.seen(id).to_proto());
+        }
+        if let Some(node) = self.state.nodes.get(id) {
+            view.ephemeral = node.ephemeral.is_some();
+            maintenance::add_hold_and_leaving(id, node, self.fleet, liveness, &mut view);
+            view.conditions
+                .extend(maintenance::leftover_conditions(self.state, id, self.fleet));
+        }
+        if self.fleet.is_cloned(id, self.now) {
+            view.conditions.push(v1::Condition {
+                code: clones::CODE.into(),
+                message: clones::message(id),
+            });
+        }
+
+        if let Some(report) = self.fleet.reports.get(id) {
+            self.add_report(id, report, liveness, &mut view);
+        }
+        view
+    }
+
+    /// Adds what the node's agent has reported.
+    fn add_report(
+        &self,
+        id: &NodeId,
+        report: &AgentReport,
+        liveness: Liveness,
+        view: &mut v1::NodeView,
+    ) {
+        let status = &report.status;
+        view.agent_version = report.build.version.to_string();
+        if let Some(certificate) = &report.certificate {
+            view.certificate_expires_at = Some(certificate.validity.until.to_proto());
+            view.conditions
+                .extend(certificate.condition("its certificate", self.now));
+        }
+
+        view.kong_version = report.kong_version().into();
+        view.kong_state = status.kong.state.into();
+        view.ready = status.kong.ready;
+        view.has_admin_api = status.kong.has_admin_api;
+        view.observed_generation = status.observed_generation;
+        view.old_workers = status.kong.old_workers;
+        view.drained = status.drained;
+        view.reloads = status.kong.reloads;
+
+        for condition in &status.conditions {
+            view.conditions.push(v1::Condition {
+                code: condition.code.to_string(),
+                message: condition.message.clone(),
+            });
+        }
+        view.found = self.found(id).map(found_plugin_view).collect();
+        view.plugins = status
+            .plugins
+            .iter()
+            .map(|(name, plugin)| node_plugin_view(name, plugin, liveness))
+            .collect();
+        if let Some(node) = self.state.nodes.get(id) {
+            self.add_errors(id, &node.group, status, view);
+            self.add_harm(id, &node.group, view);
+        }
+    }
+
+    /// Like [`Self::node`], with the fields that are too large for a list of all nodes.
+    pub fn node_in_detail(&self, id: &NodeId, with_modules: bool) -> v1::NodeView {
+        let mut view = self.node(id);
+        if let Some(report) = self.fleet.reports.get(id) {
+            if let Some(shipped) = &report.shipped {
+                view.kong_rocks.clone_from(&shipped.rocks);
+                if with_modules {
+                    view.kong_modules.extend(shipped.modules.iter().cloned());
+                }
+            }
+            view.plugins_setting.clone_from(&report.status.kong.plugins);
+            view.plugins_origin
+                .clone_from(&report.status.kong.plugins_origin);
+            let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
+            view.has_newest_spec = report.status.spec_hash == newest.hash();
+        }
+        view
+    }
+
+    /// Plugins on the node that the cluster does not manage. A report may be older than the install or the adoption of a
+    /// plugin, so for those of the node's spec only the agent's explicit refusal counts.
+    // RENAME: unmanaged_plugins
+    pub fn found(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
+        let status = self.fleet.status(id);
+        status
+            .into_iter()
+            .flat_map(|status| &status.found)
+            .filter(move |found| {
+                let plugin = self
+                    .state
+                    .nodes
+                    .get(id)
+                    .and_then(|node| self.state.plugin(&node.group, &found.plugin));
+                let is_installed = plugin
+                    .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
+                let failure =
+                    status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
+                !is_installed
+                    || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
+            })
+    }
+}
+
+fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
+    v1::FoundPluginView {
+        name: plugin.plugin.to_string(),
+        version: plugin.version.clone(),
+        digest: plugin.digest.map(|d| d.to_string()).unwrap_or_default(),
+        dir: plugin.dir.clone(),
+        loaded: plugin.loaded,
+        external: plugin.external,
+        method: plugin
+            .placed
+            .as_ref()
+            .map(|m| m.name().to_owned())
+            .unwrap_or_default(),
+    }
+}
+
+fn node_plugin_view(
+    name: &PluginName,
+    status: &PluginStatus,
+    liveness: Liveness,
+) -> v1::NodePluginView {
+    let release = status.loaded.as_ref().or(status.staged.iter().next_back());
+    let state = if matches!(liveness, Liveness::Lost | Liveness::Suspect) {
+        StepWord::Unreachable
+    } else {
+        status.word
+    };
+    let problem = status.failure.as_ref().or(status.waiting.as_ref());
+    v1::NodePluginView {
+        name: name.to_string(),
+        version: release.map(|r| r.version.clone()).unwrap_or_default(),
+        digest: release.map(|r| r.digest.to_string()).unwrap_or_default(),
+        stage: status.stage.into(),
+        state: state.into(),
+        code: problem.map(|t| t.code.to_string()).unwrap_or_default(),
+        message: problem.map(|t| t.message.clone()).unwrap_or_default(),
+        method: release
+            .map(|r| r.method.name().to_owned())
+            .unwrap_or_default(),
+        place: release
+            .map(|r| r.method.place().to_owned())
+            .unwrap_or_default(),
+    }
+}

@@ -1,0 +1,171 @@
+//! The view of an operation: its steps, each node's progress in them, and what it waits for.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use kctl_shared::name::NodeId;
+use kctl_shared::operation::NodeResult;
+use kctl_shared::proto::v1;
+use kctl_shared::spec::{PluginStatus, StepWord};
+use kctl_shared::time::Timestamp;
+
+use super::{ViewSources, error, interventions, waiting_on};
+use crate::rollout::fleet::Liveness;
+use crate::rollout::traffic::summary;
+use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+
+impl ViewSources<'_> {
+    /// All operations, running or ended, newest first.
+    pub fn newest_operations(&self) -> impl Iterator<Item = &Operation> {
+        let mut all: Vec<_> = self.state.operations.values().collect();
+        all.sort_by_key(|o| Reverse((o.created_at, &o.id)));
+        all.into_iter()
+    }
+
+    pub fn operation(&self, operation: &Operation) -> v1::OperationView {
+        self.build_operation_view(operation, |step| {
+            self.step(operation, step, step.nodes.iter())
+        })
+    }
+
+    /// An operation whose steps name no node but `only`. It is small however many nodes there are.
+    pub fn operation_outline(
+        &self,
+        operation: &Operation,
+        only: Option<&NodeId>,
+    ) -> v1::OperationView {
+        self.build_operation_view(operation, |step| {
+            self.step(
+                operation,
+                step,
+                only.and_then(|id| step.nodes.get_key_value(id)).into_iter(),
+            )
+        })
+    }
+
+    fn build_operation_view(
+        &self,
+        operation: &Operation,
+        step_view: impl Fn(&Step) -> v1::StepView,
+    ) -> v1::OperationView {
+        let waiting = self.report.get(&operation.id);
+        let (old_traffic, new_traffic) = self.traffic(operation).unzip();
+        v1::OperationView {
+            id: operation.id.to_string(),
+            kind: operation.kind.into(),
+            plugins: vec![operation.plugin.to_string()],
+            group: operation.group.to_string(),
+            phase: operation.phase.into(),
+            created_at: Some(operation.created_at.to_proto()),
+            finished_at: operation.finished_at.map(Timestamp::to_proto),
+            error: operation.error.as_ref().map(error),
+            waiting_on: waiting.into_iter().flatten().map(waiting_on).collect(),
+            steps: operation.steps.iter().map(step_view).collect(),
+            version: operation.version.clone(),
+            previous_version: operation.previous_version.clone(),
+            reason: operation.reason.clone(),
+            digest: operation.release.to_string(),
+            method: operation.method.name().into(),
+            place: operation.method.place().into(),
+            set_nginx: operation.set_nginx,
+            partial: operation.is_partial(),
+            excused: interventions::excuse_views(operation),
+            notes: interventions::note_views(operation),
+            policy: Some(interventions::policy_view(&operation.policy)),
+            refused: interventions::refused_entity_views(operation),
+            undo_to: operation.undo_to.unwrap_or_default(),
+            batch: operation.batch.clone().unwrap_or_default(),
+            departed: operation
+                .churn
+                .iter()
+                .flat_map(|c| &c.departed)
+                .map(ToString::to_string)
+                .collect(),
+            absent: operation
+                .churn
+                .iter()
+                .flat_map(|c| &c.absent)
+                .map(ToString::to_string)
+                .collect(),
+            checked: summary::extract_latest(operation).into(),
+            old_traffic,
+            new_traffic,
+        }
+    }
+
+    fn step<'n>(
+        &self,
+        operation: &Operation,
+        step: &Step,
+        nodes: impl Iterator<Item = (&'n NodeId, &'n Arc<NodeStep>)>,
+    ) -> v1::StepView {
+        v1::StepView {
+            name: step.kind.into(),
+            wave: step.wave,
+            phase: step.phase.into(),
+            started_at: step.started_at.map(Timestamp::to_proto),
+            finished_at: step.finished_at.map(Timestamp::to_proto),
+            nodes: nodes
+                .map(|(id, n)| self.node_step(operation, step, id, n))
+                .collect(),
+            summary: step.summary.clone(),
+            forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
+        }
+    }
+
+    fn node_step(
+        &self,
+        operation: &Operation,
+        step: &Step,
+        id: &NodeId,
+        node: &NodeStep,
+    ) -> v1::NodeStepView {
+        let mut view = v1::NodeStepView {
+            node: id.to_string(),
+            started_at: node.started_at.map(Timestamp::to_proto),
+            finished_at: node.finished_at.map(Timestamp::to_proto),
+            ..Default::default()
+        };
+
+        view.status = match (&node.verdict, node.grant) {
+            (Some(Verdict::Verified), _) => NodeResult::Verified.into(),
+            (Some(Verdict::Failed(failure)), _) => {
+                view.code = failure.code.to_string();
+                view.message = failure.message.clone();
+                NodeResult::Failed.into()
+            }
+            (Some(Verdict::Excused), _) => {
+                // Without a recorded excuse, the leader went on because the node's Kong was down.
+                if step.kind.reloads() && !operation.interventions.excused.contains_key(id) {
+                    (view.code, view.message) =
+                        interventions::describe_deferral(operation, step.kind);
+                }
+                NodeResult::Excused.into()
+            }
+            (None, Some(grant)) if step.phase == StepPhase::Running => {
+                if self.fleet.liveness(id, self.now) != Liveness::Live {
+                    view.status = StepWord::Unreachable.into();
+                    return view;
+                }
+                let answer = self.fleet.answer(id, &operation.plugin, grant);
+                if let Some(failure) =
+                    answer.and_then(|a| a.failure.as_ref().or(a.waiting.as_ref()))
+                {
+                    view.code = failure.code.to_string();
+                    view.message = failure.message.clone();
+                }
+                progress_word(step.kind, answer).into()
+            }
+            _ => StepWord::Pending.into(),
+        };
+        view
+    }
+}
+
+/// The word that shows what a node is doing in a running step.
+fn progress_word(kind: StepKind, answer: Option<&PluginStatus>) -> StepWord {
+    match kind {
+        StepKind::Restore | StepKind::Unstage => StepWord::RollingBack,
+        _ => answer.map_or(StepWord::Pending, |a| a.word),
+    }
+}

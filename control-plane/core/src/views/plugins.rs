@@ -1,0 +1,142 @@
+//! The view of a plugin in a group: its release, and how many of its nodes run it.
+
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::proto::v1;
+use kctl_shared::spec::Stage;
+
+use super::ViewSources;
+use crate::state::model::{Plugin, RockOrigin, Target};
+use crate::state::operation::{Operation, OperationKind};
+
+impl ViewSources<'_> {
+    pub fn plugins(&self) -> Vec<v1::PluginView> {
+        let mut views = Vec::new();
+        for (group, record) in &self.state.groups {
+            for (name, plugin) in &record.plugins {
+                views.push(self.plugin(group, name, plugin));
+            }
+        }
+        views
+    }
+
+    pub fn plugin(&self, group: &GroupName, name: &PluginName, plugin: &Plugin) -> v1::PluginView {
+        let operation = self.state.running_operation(plugin);
+        // During the first install, show the release that is coming.
+        let installed = plugin.installed().or(operation.map(Operation::subject));
+        let digest = installed.map(|i| i.release);
+        let release = digest.and_then(|d| self.state.releases.get(&d));
+
+        let targets: Vec<_> = self
+            .state
+            .staying_in(group)
+            .map(|(node, _)| node)
+            .filter(|node| plugin.target.includes(node))
+            .collect();
+        let total = targets.len() as u32;
+        let enabled = self.count_nodes_running(&targets, name, digest);
+        let upgrade = operation.map_or_else(Vec::new, |operation| {
+            self.upgrade_progress(operation, &targets)
+        });
+        // During an upgrade, the plugin counts as enabled with either release.
+        let loaded = enabled.max(upgrade.iter().map(|release| release.nodes).sum());
+        let stage = if total > 0 && loaded == total {
+            Stage::Enabled
+        } else {
+            Stage::Installed
+        };
+
+        let references = operation.map_or(0, |o| o.entities.len() as u32);
+        v1::PluginView {
+            name: name.to_string(),
+            version: release.map(|r| r.version.clone()).unwrap_or_default(),
+            digest: digest.map(|d| d.to_string()).unwrap_or_default(),
+            group: group.to_string(),
+            stage: stage.into(),
+            nodes_enabled: enabled,
+            nodes_total: total,
+            upgrade,
+            operation: plugin.operation.clone().unwrap_or_default().into(),
+            files: release.map_or_else(Vec::new, |r| r.files.iter().map(file_view).collect()),
+            modules: release.map_or_else(Vec::new, |r| r.extras.iter().map(file_view).collect()),
+            installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
+            references,
+            method: installed
+                .map(|i| i.method.name().into())
+                .unwrap_or_default(),
+            place: installed
+                .map(|i| i.method.place().into())
+                .unwrap_or_default(),
+            nginx: release.map_or_else(Vec::new, |r| {
+                r.nginx.iter().map(ToString::to_string).collect()
+            }),
+            set_nginx: installed.is_some_and(|i| i.set_nginx),
+            pinned: plugin.pinned.clone().unwrap_or_default(),
+            origin: release.and_then(|r| r.origin.as_deref()).map(rock_origin),
+            libraries: release
+                .map_or_else(Vec::new, |r| r.libraries.iter().map(rock_origin).collect()),
+            target_nodes: match &plugin.target {
+                Target::AllNodes => Vec::new(),
+                Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),
+            },
+        }
+    }
+
+    /// How many nodes run the new release, and how many the former one. Empty unless the operation
+    /// upgrades to another release.
+    fn upgrade_progress(
+        &self,
+        operation: &Operation,
+        targets: &[&NodeId],
+    ) -> Vec<v1::ReleaseNodes> {
+        if operation.kind != OperationKind::Upgrade || operation.previous == Some(operation.release)
+        {
+            return Vec::new();
+        }
+        let release_nodes = |version: &str, digest: Digest| v1::ReleaseNodes {
+            version: version.to_owned(),
+            digest: digest.to_string(),
+            nodes: self.count_nodes_running(targets, &operation.plugin, Some(digest)),
+        };
+        let mut releases = vec![release_nodes(&operation.version, operation.release)];
+        if let Some(previous) = operation.previous {
+            releases.push(release_nodes(&operation.previous_version, previous));
+        }
+        releases
+    }
+
+    fn count_nodes_running(
+        &self,
+        nodes: &[&NodeId],
+        plugin: &PluginName,
+        digest: Option<Digest>,
+    ) -> u32 {
+        nodes
+            .iter()
+            .filter_map(|node| self.fleet.status(node)?.plugins.get(plugin))
+            .filter(|status| status.stage == Stage::Enabled)
+            .filter(|status| status.loaded.as_ref().map(|release| release.digest) == digest)
+            .count() as u32
+    }
+}
+
+fn rock_origin(origin: &RockOrigin) -> v1::RockOrigin {
+    let RockOrigin {
+        rock,
+        version,
+        server,
+    } = origin.clone();
+    v1::RockOrigin {
+        rock,
+        version,
+        server,
+    }
+}
+
+fn file_view(entry: &FileEntry) -> v1::FileView {
+    v1::FileView {
+        path: entry.path.clone(),
+        sha256: entry.sha256.to_string(),
+        size: entry.size,
+    }
+}

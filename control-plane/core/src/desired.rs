@@ -44,7 +44,10 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
             ..spec
         };
     }
-    spec.hold = record.hold.as_ref().map(|h| HoldSpec { drain: h.drain });
+    spec.hold = record
+        .hold
+        .as_ref()
+        .map(|hold| HoldSpec { drain: hold.drain });
     if let Some(grant) = record.leaves_under() {
         // A leaving node removes everything that kctl put there.
         let leftovers = leftovers_on(group, node).map(|(name, _)| name);
@@ -380,7 +383,10 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
 
 /// The task to scan, delete or re-create the plugin's entities, if the node is the operation's applier.
 fn entity_task(operation: &Operation, node: &NodeId) -> Option<EntityTask> {
-    let applier = operation.applier.as_ref().filter(|a| &a.node == node)?;
+    let applier = operation
+        .applier
+        .as_ref()
+        .filter(|applier| &applier.node == node)?;
     let work = operation.entity_work()?;
     let mut task = EntityTask {
         grant: applier.grant,

@@ -146,15 +146,17 @@ impl BusyNodes {
     fn of(state: &ClusterState) -> Self {
         let mut reloading: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for operation in state.live_operations() {
-            if let Some(step) = operation.current().filter(|s| s.kind.reloads()) {
+            if let Some(step) = operation.current().filter(|step| step.kind.reloads()) {
                 let nodes = reloading.entry(operation.group.clone()).or_default();
                 nodes.extend(step.acting_nodes().cloned());
             }
         }
-        let appliers = state.live_operations().filter_map(|o| o.applier.as_ref());
+        let appliers = state
+            .live_operations()
+            .filter_map(|operation| operation.applier.as_ref());
         Self {
             reloading,
-            appliers: appliers.map(|a| a.node.clone()).collect(),
+            appliers: appliers.map(|applier| applier.node.clone()).collect(),
         }
     }
 }
@@ -181,7 +183,7 @@ impl<'a> PlanningRound<'a> {
             .status
             .plugins
             .get(&self.operation.plugin)
-            .filter(|p| p.grant == grant)
+            .filter(|status| status.grant == grant)
     }
 
     /// The latest status of each node of the operation's group that has reported.

@@ -42,9 +42,9 @@ impl ViewSources<'_> {
         let mut operations: Vec<_> = self
             .state
             .live_operations()
-            .map(|o| self.operation(o))
+            .map(|operation| self.operation(operation))
             .collect();
-        operations.sort_by_key(|o| o.created_at.map(|t| (t.seconds, t.nanos)));
+        operations.sort_by_key(|operation| operation.created_at.map(|t| (t.seconds, t.nanos)));
 
         // Some conditions of a node follow from the reports of other nodes, so only this view has them.
         let plugins_in_use = in_use::collect_by_database(self);

@@ -237,8 +237,8 @@ fn explain_wait(
         return waiting(Code::AGENT_UNREACHABLE, message, last_seen);
     }
 
-    let status = joined.report.map(|r| &r.status);
-    let kong = status.map(|s| s.kong.state).unwrap_or_default();
+    let status = joined.report.map(|report| &report.status);
+    let kong = status.map(|status| status.kong.state).unwrap_or_default();
     // Files need no database, but an agent is slow while its Kong hangs.
     let needs_database = round
         .operation
@@ -246,14 +246,15 @@ fn explain_wait(
         .is_some_and(|step| step.kind.reloads() || step.kind == StepKind::Preflight);
     let is_late = round.now.since(since) > round.operation.policy.node_deadline_ms.min(GRACE_MS);
     if (needs_database || is_late)
-        && let Some(outage) = status.and_then(|s| s.database_outage())
+        && let Some(outage) = status.and_then(|status| status.database_outage())
     {
         return waiting(outage.code.clone(), outage.message.clone(), since);
     }
-    let hook_failure = status.and_then(|s| {
-        s.conditions
+    let hook_failure = status.and_then(|status| {
+        status
+            .conditions
             .iter()
-            .find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
+            .find(|condition| matches!(condition.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
     });
     if let Some(failure) = hook_failure {
         return waiting(failure.code.clone(), failure.message.clone(), since);

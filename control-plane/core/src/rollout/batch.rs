@@ -23,7 +23,7 @@ pub(crate) fn plan_rollback_with_sibling(round: &PlanningRound<'_>) -> Option<Co
     let cause = other
         .error
         .as_ref()
-        .map(|e| format!(": {} {}", e.code, e.message))
+        .map(|error| format!(": {} {}", error.code, error.message))
         .unwrap_or_default();
     let message = format!(
         "{} is changed by the same command and rolls back{cause}",

@@ -182,7 +182,11 @@ pub(super) fn report_of<'a>(
 ) -> Option<&'a ConfigReport> {
     let (_, grant) = configs.applier.as_ref()?;
     let report = node_lookup::current_report(state.nodes.get(node), fleet.reports.get(node))?;
-    report.status.configs.as_ref().filter(|r| r.grant == *grant)
+    report
+        .status
+        .configs
+        .as_ref()
+        .filter(|report| report.grant == *grant)
 }
 
 /// Whether a node has not compared the configurations yet, or is writing differences.
@@ -221,7 +225,9 @@ pub fn waiting(
     {
         return Some(waiting);
     }
-    let newest = configs.newest().filter(|r| r.applied.is_none())?;
+    let newest = configs
+        .newest()
+        .filter(|revision| revision.applied.is_none())?;
     let waiting = |node: Option<&NodeId>, reason: Code, message: String| WaitingOn {
         node: node.cloned(),
         reason,
@@ -271,10 +277,13 @@ pub fn waiting(
     {
         return Some(waiting(plane.node, data_planes::BEHIND, plane.message));
     }
-    if let Some(why) = report.and_then(|r| r.waiting.as_ref()) {
+    if let Some(why) = report.and_then(|report| report.waiting.as_ref()) {
         return Some(waiting(Some(node), why.code.clone(), why.message.clone()));
     }
-    let message = match report.filter(|r| r.scans > 0).map(|r| r.pending) {
+    let message = match report
+        .filter(|report| report.scans > 0)
+        .map(|report| report.pending)
+    {
         None => format!("{node} compares the configurations"),
         Some(0) => format!("{node} checks the result"),
         Some(left) => format!("{node} is writing configurations; {left} left"),

@@ -68,7 +68,7 @@ pub(crate) fn plan_entity_work(
     let attempts = operation
         .steps
         .iter()
-        .filter(|s| s.kind == StepKind::Detach)
+        .filter(|step| step.kind == StepKind::Detach)
         .count();
     if attempts > MAX_RESTARTS {
         return round.wait(waiting_on_recreated_entities(round, found));
@@ -224,7 +224,7 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         round
             .state
             .nodes_of(&operation.group)
-            .map(|(_, n)| n.facts.propagation_ms)
+            .map(|(_, record)| record.facts.propagation_ms)
             .max()
             .unwrap_or(0)
     };
@@ -394,7 +394,7 @@ fn wait_for_admin_api(round: &mut PlanningRound<'_>) -> Option<Command> {
     let nodes: Vec<_> = round
         .state
         .nodes_of(&operation.group)
-        .filter(|(_, n)| n.facts.has_admin_api)
+        .filter(|(_, record)| record.facts.has_admin_api)
         .collect();
     if nodes.is_empty() {
         let message = format!("no node of group {} has an Admin API", operation.group);

@@ -109,7 +109,7 @@ pub fn arrival(
 fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
     let entity_appliers = state
         .live_operations()
-        .filter_map(|o| Some(&o.applier.as_ref()?.node));
+        .filter_map(|operation| Some(&operation.applier.as_ref()?.node));
     let config_appliers = state
         .groups
         .values()

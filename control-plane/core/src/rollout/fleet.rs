@@ -102,7 +102,11 @@ pub fn stranger(
     known_generation: u64,
     connected: bool,
 ) -> Option<RejectReason> {
-    if let Some(gone) = state.gone.get(node).filter(|g| g.nonce == nonce) {
+    if let Some(gone) = state
+        .gone
+        .get(node)
+        .filter(|tombstone| tombstone.nonce == nonce)
+    {
         let Some(approved_boot) = gone.let_in else {
             return Some(RejectReason::Decommissioned);
         };
@@ -355,7 +359,7 @@ impl Fleet {
     }
 
     pub fn status(&self, node: &NodeId) -> Option<&NodeStatus> {
-        self.reports.get(node).map(|r| &r.status)
+        self.reports.get(node).map(|report| &report.status)
     }
 
     /// The node's status of `plugin`, if it answers `grant`. An answer to another grant proves nothing.
@@ -368,7 +372,7 @@ impl Fleet {
         self.status(node)?
             .plugins
             .get(plugin)
-            .filter(|p| p.grant == grant)
+            .filter(|status| status.grant == grant)
     }
 
     /// Last sign of life, or the leader's start when there was none.
@@ -379,7 +383,7 @@ impl Fleet {
 
     /// Like [`Fleet::seen`], for the node that sent this report.
     pub fn last_seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
-        report.map_or(self.leader_since, |r| r.last_seen)
+        report.map_or(self.leader_since, |report| report.last_seen)
     }
 
     /// Until when the node may still work on its former task.
@@ -387,7 +391,9 @@ impl Fleet {
         let lease = self
             .reports
             .get(node)
-            .map_or(self.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
+            .map_or(self.leader_since.plus_ms(LEASE_MS), |report| {
+                report.lease_until
+            });
         lease.plus_ms(LEASE_MARGIN_MS)
     }
 
@@ -406,7 +412,7 @@ impl Fleet {
     /// Whether the node can compare and write plugin configurations now. Agents of older versions cannot.
     // RENAME: can_write_configs
     pub fn configures(&self, node: &NodeId, now: Timestamp) -> bool {
-        self.can_apply(node, now) && self.status(node).is_some_and(|s| s.configures)
+        self.can_apply(node, now) && self.status(node).is_some_and(|status| status.configures)
     }
 
     /// Whether the node can work on Kong's Admin API now.
@@ -414,8 +420,8 @@ impl Fleet {
     pub fn can_apply(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
             && !self.is_cloned(node, now)
-            && self
-                .status(node)
-                .is_some_and(|s| s.kong.state == KongState::Running && s.kong.has_admin_api)
+            && self.status(node).is_some_and(|status| {
+                status.kong.state == KongState::Running && status.kong.has_admin_api
+            })
     }
 }

@@ -16,7 +16,10 @@ use crate::state::operation::{Operation, StepKind};
 /// Whether `node` may finish its migrations: every node of its group and of its database has reported that it runs no
 /// other release of the plugins with tables, and no operation is about to change that.
 pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> bool {
-    let (Some(record), Some(status)) = (state.nodes.get(node), fleet.status(node)) else {
+    let Some(record) = state.nodes.get(node) else {
+        return false;
+    };
+    let Some(status) = fleet.status(node) else {
         return false;
     };
     let loaded = status
@@ -97,7 +100,7 @@ fn is_running_only(
     let loaded = status
         .plugins
         .get(plugin)
-        .and_then(|p| p.loaded.as_ref())
+        .and_then(|status| status.loaded.as_ref())
         .map(|release| release.digest);
     let has_unmanaged_copy = status
         .found

@@ -40,7 +40,7 @@ impl<'a> JoinedNode<'a> {
             .status
             .plugins
             .get(plugin)
-            .filter(|p| p.grant == grant)
+            .filter(|status| status.grant == grant)
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn current_report<'a>(
     report: Option<&'a AgentReport>,
 ) -> Option<&'a AgentReport> {
     let boot = record?.boot;
-    report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
+    report.filter(|report| report.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
 /// Joins `entries`, which are in order of node ids, with records and reports.

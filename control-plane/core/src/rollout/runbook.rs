@@ -104,7 +104,7 @@ pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<St
         .steps
         .iter()
         .rev()
-        .filter(|s| s.kind == StepKind::Disable)
+        .filter(|step| step.kind == StepKind::Disable)
     {
         let dropped = step
             .nodes
@@ -148,7 +148,9 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
         .iter()
         .map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
     let mut steps: Vec<_> = fresh_steps.collect();
-    if let (Some(first), Some(interrupted)) = (steps.first_mut(), remaining_steps.first()) {
+    if let Some(first) = steps.first_mut()
+        && let Some(interrupted) = remaining_steps.first()
+    {
         for (node, entry) in &interrupted.nodes {
             let starts_over = match &entry.verdict {
                 Some(Verdict::Failed(_)) => true,
@@ -242,10 +244,10 @@ mod tests {
             state.nodes.insert(id.clone(), record);
         }
         let waves = |steps: Vec<Step>, kind| -> Vec<String> {
-            let of_kind = steps.into_iter().filter(|s| s.kind == kind);
+            let of_kind = steps.into_iter().filter(|step| step.kind == kind);
             of_kind
-                .map(|s| {
-                    s.nodes
+                .map(|step| {
+                    step.nodes
                         .keys()
                         .map(NodeId::as_str)
                         .collect::<Vec<_>>()

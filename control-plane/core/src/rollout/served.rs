@@ -8,6 +8,7 @@
 //! records the configurations that clients do not get as *unserved*.
 
 use std::collections::BTreeMap;
+use std::slice;
 
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, is_about_file};
@@ -46,11 +47,12 @@ pub(super) fn check_propagation(
         (kong.state == KongState::Running).then_some(poll_ms.saturating_add(kong.rebuild_ms))
     });
     let delay_ms = delays.max().unwrap_or_default();
-    let message = format!(
-        "up to {} s until every worker serves the configurations",
-        delay_ms.div_ceil(1000)
-    );
-    (now.since(written_at) < delay_ms).then_some(WaitingOn {
+    if now.since(written_at) >= delay_ms {
+        return None;
+    }
+    let seconds = delay_ms.div_ceil(1000);
+    let message = format!("up to {seconds} s until every worker serves the configurations");
+    Some(WaitingOn {
         node: None,
         reason: Code::PROPAGATION,
         message,
@@ -83,6 +85,7 @@ pub(super) fn check_group_propagation(
 /// Ends an operation whose steps are over, once its configurations are served or cannot be.
 pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
+    // An attach step has re-created entities, which the workers have yet to get.
     let attach = operation
         .steps
         .last()
@@ -92,43 +95,52 @@ pub(super) fn plan_finish(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait(waiting);
     }
 
-    let mut unserved = BTreeMap::new();
     let group = round.state.groups.get(&operation.group)?;
-    if group
+    match collect_unserved(round, group) {
+        Ok(unserved) => Some(Command::FinishOperation {
+            operation: operation.id.clone(),
+            phase: operation.final_phase(),
+            unserved,
+        }),
+        Err(waiting) => round.wait(waiting),
+    }
+}
+
+/// Collects the plugin's managed configurations that clients do not get, by id. Returns a reason to
+/// wait instead while a writer may still finish.
+fn collect_unserved(
+    round: &PlanningRound<'_>,
+    group: &Group,
+) -> Result<BTreeMap<String, Failure>, WaitingOn> {
+    let operation = round.operation;
+    let mut unserved = BTreeMap::new();
+    if !group
         .configs
         .finishing
         .contains_key(operation.plugin.as_str())
     {
-        let writers = configs::writers(round.state, &operation.group, &group.configs);
-        for node in writers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
-            let report = configs::report_of(round.state, round.fleet, &group.configs, node);
-            match find_obstacle(round, group, node, report) {
-                Some(obstacle) if is_worth_waiting_for(round, &obstacle) => {
-                    let since = operation.last_progress_at();
-                    return round.wait(WaitingOn {
-                        node: Some(node.clone()),
-                        reason: obstacle.code,
-                        message: obstacle.message,
-                        since,
-                    });
-                }
-                Some(obstacle) => {
-                    // The empty id says that it is unknown which configurations are missing.
-                    unserved.insert(String::new(), obstacle);
-                }
-                None => unserved.extend(
-                    report
-                        .into_iter()
-                        .flat_map(|report| find_refused_configs(round, report)),
-                ),
+        return Ok(unserved);
+    }
+
+    let writers = configs::writers(round.state, &operation.group, &group.configs);
+    for node in writers.filter(|node| !operation.interventions.excused.contains_key(*node)) {
+        let report = configs::report_of(round.state, round.fleet, &group.configs, node);
+        if let Some(obstacle) = find_obstacle(round, group, node, report) {
+            if is_worth_waiting_for(round, &obstacle) {
+                return Err(WaitingOn {
+                    node: Some(node.clone()),
+                    reason: obstacle.code,
+                    message: obstacle.message,
+                    since: operation.last_progress_at(),
+                });
             }
+            // The empty id says that it is unknown which configurations are missing.
+            unserved.insert(String::new(), obstacle);
+        } else if let Some(report) = report {
+            unserved.extend(find_refused_configs(round, report));
         }
     }
-    Some(Command::FinishOperation {
-        operation: operation.id.clone(),
-        phase: operation.final_phase(),
-        unserved,
-    })
+    Ok(unserved)
 }
 
 /// Why the configurations that `node` writes may not be served yet.
@@ -160,13 +172,15 @@ fn find_obstacle(
     };
 
     // Data planes of other groups get the release from another operation, and may reject the configurations until then.
-    let is_changed =
-        |plane: &NodeId| operation.nodes().contains(plane) && !operation.unserved().contains(plane);
-    let mut lagging_planes = report.late.chunks(1).filter_map(|plane| {
-        data_planes::find_lagging(state, fleet, now, plane, WaitUntil::Stopped)
-    });
-    if let Some(plane) = lagging_planes.find(|plane| plane.node.is_some_and(is_changed)) {
-        return Some(Failure::new(data_planes::BEHIND, plane.message));
+    for late in &report.late {
+        if let Some(plane) =
+            data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
+            && let Some(plane_node) = plane.node
+            && operation.nodes().contains(plane_node)
+            && !operation.unserved().contains(plane_node)
+        {
+            return Some(Failure::new(data_planes::BEHIND, plane.message));
+        }
     }
 
     // If the node had to write anything, the workers need time to get it.

@@ -81,7 +81,7 @@ impl Audit {
         for record in self
             .recent
             .iter_mut()
-            .filter(|r| r.detail.len() >= MIN_INTERNED_LENGTH)
+            .filter(|record| record.detail.len() >= MIN_INTERNED_LENGTH)
         {
             match texts.get(&record.detail) {
                 Some(text) => Arc::make_mut(record).detail = Arc::clone(text),
@@ -139,7 +139,7 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
     };
     let new = operations
         .iter()
-        .filter(|o| !state.requests.contains_key(&o.request_id));
+        .filter(|operation| !state.requests.contains_key(&operation.request_id));
     new.map(describe_start).collect()
 }
 
@@ -250,17 +250,20 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
             version,
         } => state
             .plugin(group, plugin)
-            .is_some_and(|p| p.pinned == *version),
+            .is_some_and(|installed| installed.pinned == *version),
         Command::SetConfigs { group, revision } => {
             let revisions = state
                 .groups
                 .get(group)
-                .map(|g| g.configs.revisions.as_slice())
+                .map(|group| group.configs.revisions.as_slice())
                 .unwrap_or_default();
             revisions.iter().any(|r| r.request == revision.request)
         }
         Command::AdmitMember { id, .. } => state.members.contains_key(id),
-        Command::DismissMember { id, .. } => state.members.get(id).is_some_and(|m| !m.is_wanted()),
+        Command::DismissMember { id, .. } => state
+            .members
+            .get(id)
+            .is_some_and(|member| !member.is_wanted()),
         Command::ApproveNode { node, epoch, .. } => state.approved.get(node) == Some(epoch),
         Command::ChangeNode { node, change, .. } => {
             super::maintenance::is_already_applied(state, node, change)
@@ -368,7 +371,7 @@ fn describe_command(command: &Command, level: Level) -> AuditDraft {
         } => {
             let why = error
                 .as_ref()
-                .map(|e| format!(": {}", e.code))
+                .map(|error| format!(": {}", error.code))
                 .unwrap_or_default();
             AuditDraft::new(
                 "operation.reroute",

@@ -27,8 +27,11 @@ pub(super) fn start(
     at: LogStamp,
     operations: Vec<Operation>,
 ) -> Result<Vec<Event>, Rejection> {
-    let batch = operations.first().and_then(|o| o.batch.clone());
-    let has_one_batch_id = batch.is_some() && operations.iter().all(|o| o.batch == batch);
+    let batch = operations
+        .first()
+        .and_then(|operation| operation.batch.clone());
+    let has_one_batch_id =
+        batch.is_some() && operations.iter().all(|operation| operation.batch == batch);
     if !has_one_batch_id || operations.len() > MAX_BATCH {
         let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
         return Err(Rejection::new(Code::INVALID_OPERATION, message));
@@ -37,7 +40,7 @@ pub(super) fn start(
     // A retry repeats every request of the batch. If only some are known, the id was reused.
     let known_requests = operations
         .iter()
-        .filter(|o| state.requests.contains_key(&o.request_id))
+        .filter(|operation| state.requests.contains_key(&operation.request_id))
         .count();
     if known_requests > 0 && known_requests < operations.len() {
         return Err(reused(&batch.unwrap_or_default()));
@@ -49,7 +52,7 @@ pub(super) fn start(
     let mut rejections = Vec::new();
     let companions: Vec<_> = operations
         .iter()
-        .map(|o| find_companions(state, o, &operations))
+        .map(|operation| find_companions(state, operation, &operations))
         .collect();
     for (operation, companions) in operations.into_iter().zip(companions) {
         let plugin = operation.plugin.clone();
@@ -94,7 +97,7 @@ pub fn members<'a>(state: &'a ClusterState, batch: &str) -> impl Iterator<Item =
     state
         .operations
         .values()
-        .filter(move |o| o.batch.as_deref() == Some(batch))
+        .filter(move |operation| operation.batch.as_deref() == Some(batch))
 }
 
 /// The other operations of the same batch, running or ended.
@@ -107,7 +110,7 @@ pub fn siblings<'a>(
         .batch
         .iter()
         .flat_map(|batch| members(state, batch));
-    all.filter(|o| o.id != operation.id)
+    all.filter(|other| other.id != operation.id)
 }
 
 /// Another operation of the same batch that rolls back or has rolled back. This one has to roll back too.
@@ -128,7 +131,7 @@ pub fn sibling_past_return<'a>(
     state: &'a ClusterState,
     operation: &'a Operation,
 ) -> Option<&'a Operation> {
-    siblings(state, operation).find(|o| is_irreversible(o))
+    siblings(state, operation).find(|operation| is_irreversible(operation))
 }
 
 /// Whether the operation can no longer roll back: it has begun to delete files, or is done.

@@ -89,7 +89,7 @@ pub fn ensure_no_conflict(
         .groups
         .get(group)
         .into_iter()
-        .flat_map(|g| &g.plugins)
+        .flat_map(|group| &group.plugins)
         .filter(|(name, _)| *name != plugin);
     for (other, record) in others {
         let incoming = state
@@ -104,7 +104,7 @@ pub fn ensure_no_conflict(
         for other_release in installed
             .into_iter()
             .chain(incoming)
-            .filter_map(|d| state.releases.get(&d))
+            .filter_map(|digest| state.releases.get(&digest))
         {
             if let Some(path) = find_conflict(release, other_release) {
                 let message = format!(
@@ -133,7 +133,7 @@ pub fn is_signed(
     digest: &Digest,
     new_signature: &str,
 ) -> Result<(), Rejection> {
-    let Some(keys) = state.groups.get(group).map(|g| &g.signers) else {
+    let Some(keys) = state.groups.get(group).map(|group| &group.signers) else {
         return Ok(());
     };
     let known = state
@@ -202,36 +202,38 @@ fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature
     else {
         return true;
     };
-    let is_first_by_key = |key: &String| {
-        let keys = [key.clone()].into();
-        let has_signed = |signatures: Vec<&str>| {
-            signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
-        };
-        has_signed(vec![new_signature]) && !has_signed(known.iter().map(String::as_str).collect())
-    };
-    known.len() < signature::MOST
-        || state
-            .groups
-            .values()
-            .flat_map(|group| &group.signers)
-            .any(is_first_by_key)
+    if known.len() < signature::MOST {
+        return true;
+    }
+    let mut accepted_keys = state.groups.values().flat_map(|group| &group.signers);
+    accepted_keys.any(|key| {
+        is_signed_by(release, key, vec![new_signature])
+            && !is_signed_by(release, key, known.iter().map(String::as_str).collect())
+    })
+}
+
+fn is_signed_by(release: &Release, key: &str, signatures: Vec<&str>) -> bool {
+    let keys = BTreeSet::from([key.to_owned()]);
+    signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
 }
 
 /// Drops releases of `plugin` that no group has, no running operation needs and no operation ever installed
 /// successfully. So a fixed plugin can be tried again under the same version.
 pub(super) fn drop_unused_releases(state: &mut ClusterState, plugin: &PluginName) {
-    let used: BTreeSet<_> = state
-        .groups
-        .values()
-        .flat_map(|g| g.plugins.values().filter_map(|p| p.release))
-        .chain(
-            state
-                .live_operations()
-                .flat_map(|o| [Some(o.release), o.previous])
-                .flatten(),
-        )
-        .collect();
-    state
-        .releases
-        .retain(|digest, r| &r.plugin != plugin || r.retained || used.contains(digest));
+    let mut used = BTreeSet::new();
+    for group in state.groups.values() {
+        used.extend(
+            group
+                .plugins
+                .values()
+                .filter_map(|installed| installed.release),
+        );
+    }
+    for operation in state.live_operations() {
+        used.insert(operation.release);
+        used.extend(operation.previous);
+    }
+    state.releases.retain(|digest, release| {
+        release.plugin != *plugin || release.retained || used.contains(digest)
+    });
 }

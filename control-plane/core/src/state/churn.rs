@@ -32,7 +32,7 @@ pub(super) fn record_departure(
     for operation in state
         .operations
         .values_mut()
-        .filter(|o| !o.phase.has_ended() && o.group == *group)
+        .filter(|operation| !operation.phase.has_ended() && operation.group == *group)
     {
         // Decide this first, while the step still has the node's entry.
         let has_vanished = is_departure_suspicious(operation, node, cause);
@@ -74,7 +74,7 @@ pub(super) fn record_arrival(state: &mut ClusterState, node: &NodeId) {
     for operation in state
         .operations
         .values_mut()
-        .filter(|o| !o.phase.has_ended() && o.group == *group)
+        .filter(|operation| !operation.phase.has_ended() && operation.group == *group)
     {
         operation
             .churn
@@ -94,7 +94,11 @@ pub(super) fn refill_empty_steps(state: &mut ClusterState, at: LogStamp) {
         .values()
         .flat_map(|group| group.plugins.values());
     for id in plugins.filter_map(|plugin| plugin.operation.as_ref()) {
-        let Some(operation) = state.operations.get_mut(id).filter(|o| has_empty_step(o)) else {
+        let Some(operation) = state
+            .operations
+            .get_mut(id)
+            .filter(|operation| has_empty_step(operation))
+        else {
             continue;
         };
         let Some((current, later)) = operation.steps[operation.cursor..].split_first_mut() else {

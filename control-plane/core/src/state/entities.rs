@@ -32,12 +32,12 @@ pub(super) fn assign_applier(
     let operation = state.operation(id)?;
     // The leader may have decided before it learned that the former applier works again.
     let is_valid = operation.entity_work().is_some()
-        && operation.applier.as_ref().map(|a| a.grant) == replaces
+        && operation.applier.as_ref().map(|applier| applier.grant) == replaces
         && !operation.phase.has_ended()
         && state
             .nodes
             .get(&node)
-            .is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
+            .is_some_and(|record| record.group == operation.group && record.facts.has_admin_api);
     if !is_valid {
         return Err(outdated(format!(
             "node {node} cannot work on entities for operation {id}"

@@ -61,7 +61,7 @@ pub(super) fn change(
         EphemeralChange::Forget { start, cause } => {
             check_start(state, &node, &start)?;
             churn::record_departure(state, at, &node, cause);
-            // A person has decommissioned this node. That must hold even if it returns, so it leaves a tombstone.
+            // A decommission must hold even if the node returns, so only that leaves a tombstone.
             if state
                 .nodes
                 .get(&node)
@@ -115,7 +115,7 @@ fn check_arrival(
     let Some(known) = state.nodes.get(node) else {
         return Ok(());
     };
-    // An ephemeral node never takes the name of a permanent one.
+    // Another installation never takes the name of a permanent node without approval.
     if known.ephemeral.is_none() && known.nonce != agent.start.nonce {
         return Err(registration::node_id_in_use(node));
     }
@@ -236,13 +236,13 @@ fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> Clust
     let installed = plugins().filter_map(|plugin| plugin.release.as_ref());
     let changing = operations
         .values()
-        .flat_map(|o| o.previous.iter().chain([&o.release]));
+        .flat_map(|operation| operation.previous.iter().chain([&operation.release]));
     let releases = copy_entries(&state.releases, installed.chain(changing));
 
     // The node's place in a removal depends on which other nodes have an Admin API.
     let steps = operations
         .values()
-        .flat_map(|o| &o.steps)
+        .flat_map(|operation| &operation.steps)
         .filter(|step| step.kind == StepKind::Disable);
     let nodes = copy_entries(
         &state.nodes,

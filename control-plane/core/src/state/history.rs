@@ -62,8 +62,12 @@ fn forget_oldest_histories(group: &mut Group) {
             .history
             .iter()
             .filter(|(name, _)| !group.plugins.contains_key(*name));
-        let oldest = removed_plugins
-            .min_by_key(|(name, revisions)| (revisions.last().map(|r| r.at), (*name).clone()));
+        let oldest = removed_plugins.min_by_key(|(name, revisions)| {
+            (
+                revisions.last().map(|revision| revision.at),
+                (*name).clone(),
+            )
+        });
         let Some(oldest) = oldest.map(|(name, _)| name.clone()) else {
             break;
         };

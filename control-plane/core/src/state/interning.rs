@@ -3,7 +3,7 @@
 //!
 //! Only the use of memory changes; equal states stay equal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kctl_shared::name::NodeId;
 
@@ -11,23 +11,21 @@ use super::lifecycle;
 use super::model::{ClusterState, Node, Target};
 use super::operation::Step;
 
-/// Makes `intern_steps` share node names with `nodes`, and equal entries with each other.
+/// Makes `steps` share node names with `nodes`, and equal entries with each other.
 pub(super) fn intern_steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {
     steps.iter_mut().for_each(|step| step.share(nodes));
 }
 
-/// Makes `intern_target` share node names with `nodes`.
+/// Makes `target` share node names with `nodes`.
 pub(super) fn intern_target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target) {
     if let Target::Nodes(target_nodes) = target {
-        let known = |node: NodeId| {
-            nodes
-                .get_key_value(&node)
-                .map_or(node, |(known, _)| known.clone())
-        };
         *target_nodes = std::mem::take(target_nodes)
             .into_iter()
-            .map(known)
-            .collect::<BTreeSet<_>>();
+            .map(|node| match nodes.get_key_value(&node) {
+                Some((shared_name, _)) => shared_name.clone(),
+                None => node,
+            })
+            .collect();
     }
 }
 

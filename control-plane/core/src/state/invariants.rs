@@ -1,7 +1,5 @@
 //! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a violation.
 
-use kctl_shared::name::NodeId;
-
 use super::batch;
 use super::model::ClusterState;
 use super::operation::{OnFailure, Operation, OperationKind, Phase, StepKind, StepPhase};
@@ -24,7 +22,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     for operation in state.live_operations() {
         let holder = state
             .plugin(&operation.group, &operation.plugin)
-            .and_then(|p| p.operation.as_ref());
+            .and_then(|installed| installed.operation.as_ref());
         if holder != Some(&operation.id) {
             fail("live-operation-holds-lock", operation.id.to_string());
         }
@@ -131,7 +129,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     for step in operation
         .steps
         .iter()
-        .filter(|s| s.phase == StepPhase::Done)
+        .filter(|step| step.phase == StepPhase::Done)
     {
         let are_failures_tolerated = operation.policy.on_failure == OnFailure::Continue;
         if step.failed_nodes().count() > operation.policy.max_failures && !are_failures_tolerated {
@@ -153,26 +151,21 @@ fn check_specs(
     let is_detached = operation
         .steps
         .iter()
-        .any(|s| s.kind == StepKind::Detach && s.phase == StepPhase::Done);
+        .any(|step| step.kind == StepKind::Detach && step.phase == StepPhase::Done);
     let is_attaching = operation
         .current()
-        .is_some_and(|s| s.kind == StepKind::Attach);
+        .is_some_and(|step| step.kind == StepKind::Attach);
     if !is_attaching && (operation.kind != OperationKind::Remove || is_detached) {
         return;
     }
     let excused = &operation.interventions.excused;
-    let needs_plugin = |node: &NodeId| {
-        operation.target.includes(node) && !(is_attaching && excused.contains_key(node))
-    };
-    for (node, _) in state
-        .staying_in(&operation.group)
-        .filter(|(n, _)| needs_plugin(n))
-    {
-        if node_spec(state, node)
-            .plugins
-            .get(&operation.plugin)
-            .is_none_or(|p| p.enabled.is_none())
-        {
+    for (node, _) in state.staying_in(&operation.group) {
+        if !operation.target.includes(node) || (is_attaching && excused.contains_key(node)) {
+            continue;
+        }
+        let spec = node_spec(state, node);
+        let plugin_spec = spec.plugins.get(&operation.plugin);
+        if plugin_spec.is_none_or(|plugin| plugin.enabled.is_none()) {
             fail(
                 "enabled-while-configuration-may-refer",
                 format!("{node}: {}", operation.plugin),

@@ -127,7 +127,7 @@ pub(super) fn forget(
     let leftover_nodes = state
         .groups
         .get_mut(group)
-        .and_then(|g| g.leftovers.get_mut(plugin));
+        .and_then(|group| group.leftovers.get_mut(plugin));
     let is_answered = |grant: &Grant| answer.is_none_or(|answer| answer == *grant);
     let Some(nodes) = leftover_nodes.filter(|nodes| nodes.get(node).is_some_and(is_answered))
     else {

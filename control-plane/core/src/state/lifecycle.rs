@@ -15,21 +15,17 @@ use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::version;
 
-use super::catalogue;
 use super::churn::{self, Churn};
 use super::command::{Event, LogStamp, Rejection};
-use super::grouping;
-use super::history;
-use super::interning;
-use super::leftovers;
-use super::maintenance;
 use super::model::{
     ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord, Target,
 };
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
-use super::pin;
 use super::rejections::{id_reused, locked, not_installed, outdated};
-use super::step_nodes;
+use super::{
+    catalogue, configs, grouping, history, interning, leftovers, maintenance, pin, progress,
+    step_nodes,
+};
 
 /// Starts an operation. Its `companions` are the plugins that each node changes in the same reload.
 pub(super) fn start(
@@ -56,18 +52,7 @@ pub(super) fn start(
     validate(state, &operation, companions)?;
     grouping::check(state, &operation.group)?;
 
-    // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
-    let group_nodes: Vec<_> = state
-        .staying_in(&operation.group)
-        .map(|(id, _)| id.clone())
-        .collect();
-    step_nodes::put_admin_nodes_first(&mut operation.steps, &state.nodes);
-    interning::intern_steps(&state.nodes, &mut operation.steps);
-    interning::intern_target(&state.nodes, &mut operation.target);
-    for node in &group_nodes {
-        step_nodes::add_joining_node(&mut operation, &state.nodes, node);
-    }
-
+    fit_to_present_nodes(state, &mut operation);
     operation.phase = Phase::Progressing;
     operation.created_at = at.proposed_at;
     operation.finished_at = None;
@@ -79,7 +64,28 @@ pub(super) fn start(
     };
     state.requests.insert(operation.request_id.clone(), record);
 
-    // Lock the plugin. A first install needs an entry without a release to hold the lock.
+    lock_plugin(state, at, &operation);
+    if is_start_visible_in_specs(state, &operation) {
+        state.generation = at.index;
+    }
+    state.operations.insert(id.clone(), operation);
+    maintenance::drop_non_staying_nodes(state, &id);
+    Ok(vec![Event::OperationStarted { operation: id }])
+}
+
+/// Adjusts the steps, which the leader expanded from an earlier state.
+fn fit_to_present_nodes(state: &ClusterState, operation: &mut Operation) {
+    step_nodes::put_admin_nodes_first(&mut operation.steps, &state.nodes);
+    interning::intern_steps(&state.nodes, &mut operation.steps);
+    interning::intern_target(&state.nodes, &mut operation.target);
+    let group = operation.group.clone();
+    for (node, _) in state.staying_in(&group) {
+        step_nodes::add_joining_node(operation, &state.nodes, node);
+    }
+}
+
+fn lock_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation) {
+    // A first install needs an entry without a release to hold the lock.
     let group = state.groups.entry(operation.group.clone()).or_default();
     let plugin = group
         .plugins
@@ -94,22 +100,23 @@ pub(super) fn start(
             set_nginx: operation.set_nginx,
             pinned: None,
         });
-    plugin.operation = Some(id.clone());
+    plugin.operation = Some(operation.id.clone());
+}
 
-    // Specs change now if a node is leaving, because it is told to remove every plugin; if the plugin was a leftover,
-    // because the search for its configurations ends; and if kctl manages configurations, because those of a plugin that
-    // is being removed are left alone.
-    let changes_specs = group.leftovers.contains_key(&operation.plugin)
-        || group.configs.current().is_some()
-        || state
-            .nodes_of(&operation.group)
-            .any(|(_, n)| n.leaving.is_some());
-    state.operations.insert(id.clone(), operation);
-    if changes_specs {
-        state.generation = at.index;
-    }
-    maintenance::drop_non_staying_nodes(state, &id);
-    Ok(vec![Event::OperationStarted { operation: id }])
+/// Whether the mere start of the operation may change a spec, before any node is dispatched.
+fn is_start_visible_in_specs(state: &ClusterState, operation: &Operation) -> bool {
+    let Some(group) = state.groups.get(&operation.group) else {
+        return false;
+    };
+    // The search for the configurations of a leftover ends.
+    let was_leftover = group.leftovers.contains_key(&operation.plugin);
+    // Agents leave the managed configurations of a plugin alone while it is being removed.
+    let has_managed_configs = group.configs.current().is_some();
+    // A leaving node is told to remove every plugin of the group, now including this one.
+    let has_leaving_node = state
+        .nodes_of(&operation.group)
+        .any(|(_, record)| record.leaving.is_some());
+    was_leftover || has_managed_configs || has_leaving_node
 }
 
 /// Checks that the operation can start in the present state.
@@ -142,10 +149,10 @@ fn ensure_plugin_unchanged(state: &ClusterState, operation: &Operation) -> Resul
     let Operation { plugin, group, .. } = operation;
     // The lock comes first: while an operation runs, the installed release may be about to change.
     let record = state.plugin(group, plugin);
-    if let Some(lock_holder) = record.and_then(|p| p.operation.as_ref()) {
+    if let Some(lock_holder) = record.and_then(|installed| installed.operation.as_ref()) {
         return Err(locked(lock_holder, plugin, group));
     }
-    let release = record.and_then(|p| p.release);
+    let release = record.and_then(|installed| installed.release);
     match operation.kind {
         OperationKind::Remove if release != Some(operation.release) => {
             return Err(not_installed(plugin, group));
@@ -171,7 +178,7 @@ fn validate_releases(
     let mut digests = [Some(operation.release), operation.previous]
         .into_iter()
         .flatten();
-    if let Some(missing) = digests.find(|d| !state.releases.contains_key(d)) {
+    if let Some(missing) = digests.find(|digest| !state.releases.contains_key(digest)) {
         return Err(Rejection::new(
             Code::ARTIFACT_NOT_FOUND,
             format!("release {missing} is not registered"),
@@ -276,9 +283,7 @@ pub(super) fn finish(
         return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
-    super::progress::operation_mut(state, id)?
-        .refused
-        .extend(unserved);
+    progress::operation_mut(state, id)?.refused.extend(unserved);
     if phase == Phase::Succeeded {
         churn::excuse_silent(state, at, id);
     }
@@ -296,7 +301,7 @@ pub(super) fn end(
         return Vec::new();
     };
     record_result(state, at, &operation, phase);
-    super::configs::end_operation(state, &operation);
+    configs::end_operation(state, &operation);
     if let Some(operation) = state.operations.get_mut(id) {
         operation.phase = phase;
         operation.finished_at = Some(at.proposed_at);
@@ -306,6 +311,7 @@ pub(super) fn end(
     }
     state.generation = at.index;
     state.ended.push(id.to_owned());
+
     catalogue::drop_unused_releases(state, &operation.plugin);
     forget_oldest_operations(state);
     forget_details(state);
@@ -328,7 +334,9 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
             !succeeded && operation.previous.is_none()
         }
     };
-    let leaving = state.nodes_of(&operation.group).filter(|(_, n)| !n.stays());
+    let leaving = state
+        .nodes_of(&operation.group)
+        .filter(|(_, record)| !record.stays());
     let leaving: Vec<_> = leaving.map(|(id, _)| id.clone()).collect();
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;

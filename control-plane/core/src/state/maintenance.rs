@@ -46,7 +46,10 @@ pub(super) fn is_already_applied(state: &ClusterState, node: &NodeId, change: &N
         return false;
     };
     match change {
-        NodeChange::Hold { drain } => record.hold.as_ref().is_some_and(|h| h.drain == *drain),
+        NodeChange::Hold { drain } => record
+            .hold
+            .as_ref()
+            .is_some_and(|hold| hold.drain == *drain),
         NodeChange::Unhold => record.hold.is_none(),
         NodeChange::Decommission { attested } => {
             record.leaving.is_some() && !record.keeps_plugins() && !attested
@@ -125,7 +128,7 @@ pub(super) fn change_node(
         NodeChange::Forget { answer, .. } => {
             let record = state.nodes.get(&node);
             let expected_answer = record
-                .and_then(|n| Some((n.boot, n.leaves_under()?)))
+                .and_then(|record| Some((record.boot, record.leaves_under()?)))
                 .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
             // After a later start it is unknown whether the agent still has the disk that was empty.
             if answer.is_some_and(|answer| answer != expected_answer) {
@@ -231,7 +234,7 @@ fn ensure_no_operation(
     let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
     let Some(operation) = state
         .live_operations()
-        .find(|o| o.group == *group && is_in_the_way(o))
+        .find(|operation| operation.group == *group && is_in_the_way(operation))
     else {
         return Ok(());
     };
@@ -253,7 +256,7 @@ fn remove_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId)
     for operation in state
         .operations
         .values_mut()
-        .filter(|o| !o.phase.has_ended())
+        .filter(|operation| !operation.phase.has_ended())
     {
         remove_from_open_steps(operation, at, node, |entry| {
             !is_registered || entry.verdict != Some(Verdict::Verified)
@@ -270,8 +273,8 @@ pub(super) fn remove_from_open_steps(
 ) {
     let was_in_current_step = operation
         .current()
-        .is_some_and(|s| s.nodes.contains_key(node));
-    for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
+        .is_some_and(|step| step.nodes.contains_key(node));
+    for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         if step
             .nodes
             .get(node)
@@ -288,10 +291,10 @@ pub(super) fn remove_from_open_steps(
 
 /// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because they are based on the past.
 pub(super) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &OperationId) {
-    let stays = |node: &NodeId| state.nodes.get(node).is_some_and(Node::stays);
     if let Some(operation) = state.operations.get_mut(operation) {
-        for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
-            step.nodes.retain(|node, _| stays(node));
+        for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
+            step.nodes
+                .retain(|node, _| state.nodes.get(node).is_some_and(Node::stays));
         }
     }
 }
@@ -344,10 +347,15 @@ fn readmit(
     boot: u64,
 ) -> Result<(), Rejection> {
     // A decommissioned node gets a record again only when its agent connects.
-    if let Some(gone) = state.gone.get_mut(node).filter(|g| g.nonce == nonce) {
+    if let Some(gone) = state
+        .gone
+        .get_mut(node)
+        .filter(|tombstone| tombstone.nonce == nonce)
+    {
         gone.let_in = Some(boot);
         return Ok(());
     }
+
     let record = node_mut(state, node)?;
     record.succeeds |= record.nonce != nonce;
     record.nonce = nonce;
@@ -357,17 +365,18 @@ fn readmit(
         // No barrier waits for a leaving node, and its spec already tells the agent to remove everything.
         return Ok(());
     }
+
     let group = record.group.clone();
     for operation in state
         .operations
         .values_mut()
-        .filter(|o| !o.phase.has_ended() && o.group == group)
+        .filter(|operation| !operation.phase.has_ended() && operation.group == group)
     {
-        for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
+        for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
             if let Some(entry) = step
                 .nodes
                 .get_mut(node)
-                .filter(|n| n.verdict != Some(Verdict::Excused))
+                .filter(|entry| entry.verdict != Some(Verdict::Excused))
             {
                 *entry = Arc::default();
             }
@@ -380,7 +389,7 @@ fn readmit(
 /// Whether the agent follows an older generation than the one with which its node was verified in a running operation.
 /// Then its state was restored from an old copy.
 pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) -> bool {
-    let Some(since) = state.nodes.get(node).map(|n| n.since) else {
+    let Some(since) = state.nodes.get(node).map(|record| record.since) else {
         return false;
     };
     state
@@ -454,7 +463,7 @@ pub(super) fn change_group(
                         .releases
                         .get(&digest)
                         .into_iter()
-                        .flat_map(|r| &r.signatures);
+                        .flat_map(|release| &release.signatures);
                     let signatures = signatures.map(String::as_str);
                     signature::check(&keys, signatures, plugin, &digest)?;
                 }

@@ -44,10 +44,12 @@ pub(super) fn admit(
         state
             .members
             .iter()
-            .filter(|(_, m)| m.standing != MemberState::Removed)
+            .filter(|(_, member)| member.standing != MemberState::Removed)
     };
-    let shares_address = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
-    if let Some((other, _)) = current_members().find(|(_, m)| shares_address(&m.address)) {
+    let address_owner = current_members().find(|(_, member)| {
+        member.address.raft == address.raft || member.address.grpc == address.grpc
+    });
+    if let Some((other, _)) = address_owner {
         return Err(Rejection::new(
             Code::MEMBER_ADDRESS_IN_USE,
             format!("member {other} already uses an address of member {id}"),
@@ -166,7 +168,7 @@ pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
             state
                 .members
                 .iter()
-                .filter(move |(_, m)| m.standing == wanted)
+                .filter(move |(_, member)| member.standing == wanted)
                 .map(|(id, _)| id)
         };
         let voters = join_with_commas(members_in(MemberState::Voter));

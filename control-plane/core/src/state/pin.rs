@@ -20,7 +20,7 @@ pub fn not_pinned(
 ) -> Result<(), Rejection> {
     match state
         .plugin(group, plugin)
-        .and_then(|p| p.pinned.as_deref())
+        .and_then(|installed| installed.pinned.as_deref())
     {
         Some(pinned) if pinned != version => {
             let message = format!(
@@ -43,9 +43,9 @@ pub(super) fn pin(
     let record = state
         .groups
         .get_mut(group)
-        .and_then(|g| g.plugins.get_mut(plugin));
+        .and_then(|group| group.plugins.get_mut(plugin));
     let installed = record
-        .filter(|p| p.release.is_some())
+        .filter(|installed| installed.release.is_some())
         .ok_or_else(|| not_installed(plugin, group))?;
     if let Some(operation) = &installed.operation {
         return Err(locked(operation, plugin, group));

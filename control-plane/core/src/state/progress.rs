@@ -134,7 +134,7 @@ fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<
     if Mutant::GuardOnlyAtPropose.is_planted() {
         return Ok(());
     }
-    if operation.steps[..step].iter().any(|s| !s.is_over()) {
+    if operation.steps[..step].iter().any(|step| !step.is_over()) {
         return Err(superseded(&operation.id, "an earlier step is not over"));
     }
 
@@ -144,8 +144,8 @@ fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<
     let has_passed = |wanted: StepKind| {
         operation.steps[..step]
             .iter()
-            .rfind(|s| s.kind == wanted)
-            .is_some_and(|s| s.phase == StepPhase::Done)
+            .rfind(|step| step.kind == wanted)
+            .is_some_and(|step| step.phase == StepPhase::Done)
     };
     let is_allowed = match kind {
         StepKind::Disable => has_passed(StepKind::Detach),

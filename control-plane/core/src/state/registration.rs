@@ -53,39 +53,10 @@ pub(super) fn register_node(
     boot: u64,
     facts: NodeFacts,
 ) -> Result<Vec<Event>, Rejection> {
-    ensure_not_decommissioned(state, &id, &nonce)?;
-    let known = state.nodes.get(&id);
-    // Only the nonce of an ephemeral node names a group. Such a node gets its record by `EphemeralChange::Arrive`.
-    let has_to_arrive = nonce::group(&nonce).is_some()
-        && known.is_none_or(|record| record.silent_since().is_some());
-    if has_to_arrive && state.feature_level >= Level::THREE {
-        return Err(outdated(format!("the ephemeral node {id} has gone")));
-    }
-
-    // Check the installation before the start number: the numbers of two installations are not comparable.
-    let tombstone = state
-        .gone
-        .get(&id)
-        .filter(|tombstone| tombstone.nonce == nonce);
-    let latest_boot = known
-        .map(|record| record.boot)
-        .or(tombstone.and_then(|tombstone| tombstone.let_in));
-    if let Some(known) = known {
-        if known.nonce != nonce {
-            return Err(node_id_in_use(&id));
-        }
-        check_group(&id, known, &group)?;
-    }
-    if latest_boot.is_some_and(|latest_boot| boot < latest_boot)
-        && !Mutant::NoIncarnationCheck.is_planted()
-    {
-        return Err(outdated(format!(
-            "a newer start of the agent of node {id} is already registered"
-        ))
-        .hint("stop the older copy of the agent"));
-    }
+    validate_agent(state, &id, &group, &nonce, boot)?;
 
     // Compare with the former record before it is overwritten.
+    let known = state.nodes.get(&id);
     let joined = known.is_none();
     let has_admin_api_changed =
         known.is_some_and(|record| record.facts.has_admin_api != facts.has_admin_api);
@@ -94,7 +65,7 @@ pub(super) fn register_node(
         && state
             .groups
             .get(&group)
-            .is_some_and(|tombstone| !tombstone.leftovers.is_empty());
+            .is_some_and(|record| !record.leftovers.is_empty());
 
     match state.nodes.get_mut(&id) {
         Some(node) => {
@@ -122,6 +93,49 @@ pub(super) fn register_node(
         join(state, &id, &group);
     }
     Ok(vec![Event::NodeRegistered { node: id, joined }])
+}
+
+/// Checks that this start of an agent may speak for the node.
+fn validate_agent(
+    state: &ClusterState,
+    id: &NodeId,
+    group: &GroupName,
+    nonce: &str,
+    boot: u64,
+) -> Result<(), Rejection> {
+    ensure_not_decommissioned(state, id, nonce)?;
+    let known = state.nodes.get(id);
+
+    // Only the nonce of an ephemeral node names a group. Such a node gets its record through
+    // `EphemeralChange::Arrive`.
+    let has_to_arrive =
+        nonce::group(nonce).is_some() && known.is_none_or(|record| record.silent_since().is_some());
+    if has_to_arrive && state.feature_level >= Level::THREE {
+        return Err(outdated(format!("the ephemeral node {id} has gone")));
+    }
+
+    // Check the installation first: the start numbers of two installations are not comparable.
+    if let Some(known) = known {
+        if known.nonce != nonce {
+            return Err(node_id_in_use(id));
+        }
+        check_group(id, known, group)?;
+    }
+
+    let latest_boot = match known {
+        Some(record) => Some(record.boot),
+        // A decommissioned node may return from the start on that a person has approved.
+        None => state
+            .gone
+            .get(id)
+            .filter(|tombstone| tombstone.nonce == nonce)
+            .and_then(|tombstone| tombstone.let_in),
+    };
+    if latest_boot.is_some_and(|latest| boot < latest) && !Mutant::NoIncarnationCheck.is_planted() {
+        let message = format!("a newer start of the agent of node {id} is already registered");
+        return Err(outdated(message).hint("stop the older copy of the agent"));
+    }
+    Ok(())
 }
 
 /// Rejects the installation of a decommissioned node, unless a person has approved it again.
@@ -191,7 +205,7 @@ pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     for operation in state
         .operations
         .values_mut()
-        .filter(|o| !o.phase.has_ended() && o.group == *group)
+        .filter(|operation| !operation.phase.has_ended() && operation.group == *group)
     {
         step_nodes::add_joining_node(operation, &state.nodes, id);
     }

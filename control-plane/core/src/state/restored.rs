@@ -28,8 +28,10 @@ pub fn restored(
     backup_index: u64,
 ) -> Vec<OperationId> {
     let former_epoch = state.epoch;
-    let running_operations: Vec<OperationId> =
-        state.live_operations().map(|o| o.id.clone()).collect();
+    let running_operations: Vec<OperationId> = state
+        .live_operations()
+        .map(|operation| operation.id.clone())
+        .collect();
     for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.hold = None;

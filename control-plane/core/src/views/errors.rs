@@ -117,7 +117,11 @@ impl ViewSources<'_> {
     /// The command that undoes the group's last change, if that is recent and was not undone.
     fn suggest_undo_of_last_change(&self, name: &GroupName) -> Option<String> {
         let group = self.state.groups.get(name)?;
-        if let Some(operation) = self.state.live_operations().find(|o| o.group == *name) {
+        if let Some(operation) = self
+            .state
+            .live_operations()
+            .find(|operation| operation.group == *name)
+        {
             return (operation.phase != Phase::RollingBack)
                 .then(|| format!("kctl operation abort {}", operation.id));
         }

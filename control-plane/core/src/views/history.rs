@@ -14,7 +14,7 @@ impl ViewSources<'_> {
             .state
             .groups
             .get(group)
-            .and_then(|g| g.history.get(plugin));
+            .and_then(|group| group.history.get(plugin));
         revisions
             .into_iter()
             .flatten()

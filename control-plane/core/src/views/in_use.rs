@@ -37,7 +37,7 @@ pub fn find_missing(plugins_in_use: &PluginsInUse<'_>, status: &NodeStatus) -> O
     let managed_plugins = status
         .plugins
         .iter()
-        .filter(|(_, p)| p.stage == Stage::Enabled)
+        .filter(|(_, status)| status.stage == Stage::Enabled)
         .map(|(name, _)| name.as_str());
     let unmanaged_plugins = status
         .found

@@ -200,7 +200,7 @@ impl ViewSources<'_> {
             opens_at: window::opens_at(&group.windows, self.now).map(Timestamp::to_proto),
             expected_nodes: group.expected_nodes.unwrap_or_default(),
             shares_database: group.shares_database,
-            configs: group.configs.newest().map_or(0, |r| r.count),
+            configs: group.configs.newest().map_or(0, |revision| revision.count),
             config_drift: if group.configs.heal { "heal" } else { "report" }.into(),
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),

@@ -21,7 +21,7 @@ impl ViewSources<'_> {
             .fleet
             .refused
             .iter()
-            .filter(|(_, r)| self.is_still_connecting(r))
+            .filter(|(_, agent)| self.is_still_connecting(agent))
             .map(|(id, _)| id);
         self.state
             .nodes
@@ -42,7 +42,7 @@ impl ViewSources<'_> {
             .state
             .nodes
             .get(id)
-            .map(|n| n.group.to_string())
+            .map(|record| record.group.to_string())
             .unwrap_or_default();
         let mut view = v1::NodeView {
             id: id.to_string(),
@@ -55,7 +55,7 @@ impl ViewSources<'_> {
             .fleet
             .refused
             .get(id)
-            .filter(|r| self.is_still_connecting(r))
+            .filter(|agent| self.is_still_connecting(agent))
         {
             view.state = maintenance::rejected_state(refused.why).into();
             view.group = refused.group.to_string();
@@ -148,27 +148,31 @@ impl ViewSources<'_> {
         view
     }
 
-    /// Plugins on the node that the cluster does not manage. A report may be older than the install or the adoption of a
-    /// plugin, so for those of the node's spec only the agent's explicit refusal counts.
+    /// The plugins on the node that the cluster does not manage.
     // RENAME: unmanaged_plugins
     pub fn found(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
         let status = self.fleet.status(id);
         status
             .into_iter()
             .flat_map(|status| &status.found)
-            .filter(move |found| {
-                let plugin = self
-                    .state
-                    .nodes
-                    .get(id)
-                    .and_then(|node| self.state.plugin(&node.group, &found.plugin));
-                let is_installed = plugin
-                    .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
-                let failure =
-                    status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
-                !is_installed
-                    || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
-            })
+            .filter(move |found| self.is_unmanaged(id, &found.plugin))
+    }
+
+    fn is_unmanaged(&self, id: &NodeId, name: &PluginName) -> bool {
+        let is_installed = self
+            .state
+            .nodes
+            .get(id)
+            .and_then(|node| self.state.plugin(&node.group, name))
+            .is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
+        if !is_installed {
+            return true;
+        }
+        // The report may be older than the install or adoption, so only the agent's explicit refusal counts.
+        self.fleet
+            .status(id)
+            .and_then(|status| status.plugins.get(name)?.failure.as_ref())
+            .is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
     }
 }
 
@@ -176,14 +180,17 @@ fn found_plugin_view(plugin: &FoundPlugin) -> v1::FoundPluginView {
     v1::FoundPluginView {
         name: plugin.plugin.to_string(),
         version: plugin.version.clone(),
-        digest: plugin.digest.map(|d| d.to_string()).unwrap_or_default(),
+        digest: plugin
+            .digest
+            .map(|digest| digest.to_string())
+            .unwrap_or_default(),
         dir: plugin.dir.clone(),
         loaded: plugin.loaded,
         external: plugin.external,
         method: plugin
             .placed
             .as_ref()
-            .map(|m| m.name().to_owned())
+            .map(|method| method.name().to_owned())
             .unwrap_or_default(),
     }
 }
@@ -200,19 +207,22 @@ fn node_plugin_view(
         status.word
     };
     let problem = status.failure.as_ref().or(status.waiting.as_ref());
-    v1::NodePluginView {
+
+    let mut view = v1::NodePluginView {
         name: name.to_string(),
-        version: release.map(|r| r.version.clone()).unwrap_or_default(),
-        digest: release.map(|r| r.digest.to_string()).unwrap_or_default(),
         stage: status.stage.into(),
         state: state.into(),
-        code: problem.map(|t| t.code.to_string()).unwrap_or_default(),
-        message: problem.map(|t| t.message.clone()).unwrap_or_default(),
-        method: release
-            .map(|r| r.method.name().to_owned())
-            .unwrap_or_default(),
-        place: release
-            .map(|r| r.method.place().to_owned())
-            .unwrap_or_default(),
+        ..Default::default()
+    };
+    if let Some(release) = release {
+        view.version = release.version.clone();
+        view.digest = release.digest.to_string();
+        view.method = release.method.name().to_owned();
+        view.place = release.method.place().to_owned();
     }
+    if let Some(problem) = problem {
+        view.code = problem.code.to_string();
+        view.message = problem.message.clone();
+    }
+    view
 }

@@ -18,7 +18,7 @@ impl ViewSources<'_> {
     /// All operations, running or ended, newest first.
     pub fn newest_operations(&self) -> impl Iterator<Item = &Operation> {
         let mut all: Vec<_> = self.state.operations.values().collect();
-        all.sort_by_key(|o| Reverse((o.created_at, &o.id)));
+        all.sort_by_key(|operation| Reverse((operation.created_at, &operation.id)));
         all.into_iter()
     }
 
@@ -78,13 +78,13 @@ impl ViewSources<'_> {
             departed: operation
                 .churn
                 .iter()
-                .flat_map(|c| &c.departed)
+                .flat_map(|churn| &churn.departed)
                 .map(ToString::to_string)
                 .collect(),
             absent: operation
                 .churn
                 .iter()
-                .flat_map(|c| &c.absent)
+                .flat_map(|churn| &churn.absent)
                 .map(ToString::to_string)
                 .collect(),
             checked: summary::extract_latest(operation).into(),
@@ -149,7 +149,7 @@ impl ViewSources<'_> {
                 }
                 let answer = self.fleet.answer(id, &operation.plugin, grant);
                 if let Some(failure) =
-                    answer.and_then(|a| a.failure.as_ref().or(a.waiting.as_ref()))
+                    answer.and_then(|answer| answer.failure.as_ref().or(answer.waiting.as_ref()))
                 {
                     view.code = failure.code.to_string();
                     view.message = failure.message.clone();
@@ -166,6 +166,6 @@ impl ViewSources<'_> {
 fn progress_word(kind: StepKind, answer: Option<&PluginStatus>) -> StepWord {
     match kind {
         StepKind::Restore | StepKind::Unstage => StepWord::RollingBack,
-        _ => answer.map_or(StepWord::Pending, |a| a.word),
+        _ => answer.map_or(StepWord::Pending, |answer| answer.word),
     }
 }

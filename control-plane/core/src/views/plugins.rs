@@ -24,8 +24,8 @@ impl ViewSources<'_> {
         let operation = self.state.running_operation(plugin);
         // During the first install, show the release that is coming.
         let installed = plugin.installed().or(operation.map(Operation::subject));
-        let digest = installed.map(|i| i.release);
-        let release = digest.and_then(|d| self.state.releases.get(&d));
+        let digest = installed.map(|installed| installed.release);
+        let release = digest.and_then(|digest| self.state.releases.get(&digest));
 
         let targets: Vec<_> = self
             .state
@@ -46,35 +46,44 @@ impl ViewSources<'_> {
             Stage::Installed
         };
 
-        let references = operation.map_or(0, |o| o.entities.len() as u32);
+        let references = operation.map_or(0, |operation| operation.entities.len() as u32);
         v1::PluginView {
             name: name.to_string(),
-            version: release.map(|r| r.version.clone()).unwrap_or_default(),
-            digest: digest.map(|d| d.to_string()).unwrap_or_default(),
+            version: release
+                .map(|release| release.version.clone())
+                .unwrap_or_default(),
+            digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
             group: group.to_string(),
             stage: stage.into(),
             nodes_enabled: enabled,
             nodes_total: total,
             upgrade,
             operation: plugin.operation.clone().unwrap_or_default().into(),
-            files: release.map_or_else(Vec::new, |r| r.files.iter().map(file_view).collect()),
-            modules: release.map_or_else(Vec::new, |r| r.extras.iter().map(file_view).collect()),
+            files: release.map_or_else(Vec::new, |release| {
+                release.files.iter().map(file_view).collect()
+            }),
+            modules: release.map_or_else(Vec::new, |release| {
+                release.extras.iter().map(file_view).collect()
+            }),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
             references,
             method: installed
-                .map(|i| i.method.name().into())
+                .map(|installed| installed.method.name().into())
                 .unwrap_or_default(),
             place: installed
-                .map(|i| i.method.place().into())
+                .map(|installed| installed.method.place().into())
                 .unwrap_or_default(),
-            nginx: release.map_or_else(Vec::new, |r| {
-                r.nginx.iter().map(ToString::to_string).collect()
+            nginx: release.map_or_else(Vec::new, |release| {
+                release.nginx.iter().map(ToString::to_string).collect()
             }),
-            set_nginx: installed.is_some_and(|i| i.set_nginx),
+            set_nginx: installed.is_some_and(|installed| installed.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
-            origin: release.and_then(|r| r.origin.as_deref()).map(rock_origin),
-            libraries: release
-                .map_or_else(Vec::new, |r| r.libraries.iter().map(rock_origin).collect()),
+            origin: release
+                .and_then(|release| release.origin.as_deref())
+                .map(rock_origin),
+            libraries: release.map_or_else(Vec::new, |release| {
+                release.libraries.iter().map(rock_origin).collect()
+            }),
             target_nodes: match &plugin.target {
                 Target::AllNodes => Vec::new(),
                 Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),

@@ -22,7 +22,7 @@ impl ViewSources<'_> {
             .state
             .releases
             .values()
-            .filter(|r| r.plugin == *plugin)
+            .filter(|release| release.plugin == *plugin)
             .collect();
         releases.sort_by_key(|release| release.registered_at);
         releases

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::attention::names;
 use kctl_shared::level::Level;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{KongRole, KongState, Runtime};
 
@@ -116,52 +116,56 @@ impl ViewSources<'_> {
         nodes: &BTreeSet<NodeId>,
     ) -> Option<String> {
         let plugin = &operation.plugin;
-        let has_server = |node: &&NodeId| {
-            self.fleet.status(node).is_some_and(|status| {
-                status.kong.role != KongRole::ControlPlane
-                    && status
-                        .found
-                        .iter()
-                        .any(|found| found.plugin == *plugin && found.external)
-            })
-        };
         let nodes: Vec<_> = nodes
             .iter()
-            .filter(has_server)
+            .filter(|node| self.has_own_plugin_server(node, plugin))
             .map(NodeId::as_str)
             .collect();
+        if operation.kind == OperationKind::Remove || nodes.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "{}: if Kong started the present server of {plugin}, that server ends with the first old worker, as in every reload. \
+             Requests in other old workers then fail, or pass without the plugin before Kong 3.8",
+            names(&nodes)
+        ))
+    }
 
-        (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
-            format!(
-                "{}: if Kong started the present server of {plugin}, that server ends with the first old worker, as in every reload. \
-                 Requests in other old workers then fail, or pass without the plugin before Kong 3.8",
-                names(&nodes)
-            )
-        })
+    /// Whether the node serves requests with a server of `plugin` that kctl does not manage.
+    fn has_own_plugin_server(&self, node: &NodeId, plugin: &PluginName) -> bool {
+        let Some(status) = self.fleet.status(node) else {
+            return false;
+        };
+        status.kong.role != KongRole::ControlPlane
+            && status
+                .found
+                .iter()
+                .any(|found| found.plugin == *plugin && found.external)
     }
 
     /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.
     // RENAME: warn_of_skipped_plugin
     pub fn skipping_nodes(&self, operation: &Operation, runtime: Runtime) -> Option<String> {
-        let would_skip_plugin = |node: &&NodeId| {
-            self.fleet.reports.get(*node).is_some_and(|report| {
-                report.status.kong.role != KongRole::ControlPlane
-                    && runtime.is_skipped_when_down(report.kong_version())
-            })
-        };
         let nodes = operation.nodes();
         let nodes: Vec<_> = nodes
             .iter()
-            .filter(would_skip_plugin)
+            .filter(|node| self.is_skipped_when_down(node, runtime))
             .map(NodeId::as_str)
             .collect();
+        if operation.kind == OperationKind::Remove || nodes.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the plugin until the server is back",
+            names(&nodes),
+            operation.plugin
+        ))
+    }
 
-        (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
-            format!(
-                "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the plugin until the server is back",
-                names(&nodes),
-                operation.plugin
-            )
+    fn is_skipped_when_down(&self, node: &NodeId, runtime: Runtime) -> bool {
+        self.fleet.reports.get(node).is_some_and(|report| {
+            report.status.kong.role != KongRole::ControlPlane
+                && runtime.is_skipped_when_down(report.kong_version())
         })
     }
 
@@ -171,26 +175,24 @@ impl ViewSources<'_> {
         operation: &Operation,
         nodes: &BTreeSet<NodeId>,
     ) -> Option<String> {
-        let facts = nodes
+        if operation.kind != OperationKind::Upgrade || operation.force_config {
+            return None;
+        }
+        let database_nodes: Vec<_> = nodes
             .iter()
-            .filter_map(|id| Some((id, &self.state.nodes.get(id)?.facts)));
-        let mut database_nodes = facts
-            .filter(|(_, facts)| !facts.datastore.is_empty())
-            .peekable();
-        let is_down = |id| {
-            self.fleet
-                .status(id)
-                .is_some_and(|status| status.kong.state == KongState::Down)
-        };
-
-        let needs_check = operation.kind == OperationKind::Upgrade
-            && !operation.force_config
-            && database_nodes.peek().is_some();
-        (needs_check && database_nodes.all(|(id, facts)| !facts.has_admin_api || is_down(id))).then(|| {
-            format!(
-                "no node has a running Admin API, so the configurations of {} are not checked against the new schema (NO_ADMIN_API)",
-                operation.plugin
-            )
-        })
+            .filter_map(|id| self.state.nodes.get_key_value(id))
+            .filter(|(_, record)| !record.facts.datastore.is_empty())
+            .collect();
+        let can_check = database_nodes.iter().any(|(id, record)| {
+            let kong_state = self.fleet.status(id).map(|status| status.kong.state);
+            record.facts.has_admin_api && kong_state != Some(KongState::Down)
+        });
+        if database_nodes.is_empty() || can_check {
+            return None;
+        }
+        Some(format!(
+            "no node has a running Admin API, so the configurations of {} are not checked against the new schema (NO_ADMIN_API)",
+            operation.plugin
+        ))
     }
 }

@@ -32,7 +32,7 @@ pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> 
             if state
                 .members
                 .get(id)
-                .is_some_and(|m| m.standing == MemberState::Removed) =>
+                .is_some_and(|member| member.standing == MemberState::Removed) =>
         {
             Err(Fault::new(
                 Code::CERTIFICATE_REVOKED,

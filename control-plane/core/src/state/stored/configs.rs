@@ -116,7 +116,8 @@ impl Configs {
 
     /// The newest revision, if Kong has to be compared with it. An empty set that Kong has needs no more comparisons.
     pub fn current(&self) -> Option<&ConfigRevision> {
-        self.newest().filter(|r| r.count > 0 || r.applied.is_none())
+        self.newest()
+            .filter(|revision| revision.count > 0 || revision.applied.is_none())
     }
 
     /// Whether the audit log already has what `node` restored at `at`.

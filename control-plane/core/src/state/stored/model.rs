@@ -409,7 +409,9 @@ impl ClusterState {
     /// Whether agents write kctl's plugin configurations into the declarative files of the group's nodes.
     // RENAME: has_configs_in_files
     pub fn configures_files(&self, group: &GroupName) -> bool {
-        self.groups.get(group).is_some_and(|g| g.configs.in_files)
+        self.groups
+            .get(group)
+            .is_some_and(|group| group.configs.in_files)
     }
 
     /// Nodes of a group, in order of their ids.
@@ -417,7 +419,9 @@ impl ClusterState {
         &'a self,
         group: &'a GroupName,
     ) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
-        self.nodes.iter().filter(move |(_, n)| &n.group == group)
+        self.nodes
+            .iter()
+            .filter(move |(_, record)| &record.group == group)
     }
 
     /// Whether the node is registered and [stays](Node::stays).
@@ -450,12 +454,14 @@ impl ClusterState {
         &'a self,
         group: &'a GroupName,
     ) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
-        self.nodes_of(group).filter(|(_, n)| n.stays())
+        self.nodes_of(group).filter(|(_, record)| record.stays())
     }
 
     /// Operations that have not ended.
     pub fn live_operations(&self) -> impl Iterator<Item = &Operation> {
-        self.operations.values().filter(|o| !o.phase.has_ended())
+        self.operations
+            .values()
+            .filter(|operation| !operation.phase.has_ended())
     }
 
     /// Artifacts with saved entities that may still be needed: those of operations in the list, and of removals that
@@ -464,10 +470,13 @@ impl ClusterState {
         let revisions = self
             .groups
             .values()
-            .flat_map(|g| g.history.values().flatten());
-        let operations = self.operations.values().flat_map(|o| &o.saved);
+            .flat_map(|group| group.history.values().flatten());
+        let operations = self
+            .operations
+            .values()
+            .flat_map(|operation| &operation.saved);
         operations
-            .chain(revisions.flat_map(|r| &r.saved))
+            .chain(revisions.flat_map(|revision| &revision.saved))
             .copied()
             .collect()
     }
@@ -487,7 +496,7 @@ impl ClusterState {
         let sets = self
             .groups
             .values()
-            .flat_map(|g| g.configs.revisions.iter().map(|r| r.set));
+            .flat_map(|group| group.configs.revisions.iter().map(|revision| revision.set));
         self.saved_entities().into_iter().chain(sets).collect()
     }
 
@@ -497,7 +506,7 @@ impl ClusterState {
         let nodes = || self.nodes_of(&operation.group);
         let have_all_gone = operation.churn.is_some() && nodes().next().is_none();
         !operation.entities.is_empty()
-            && (have_all_gone || nodes().any(|(_, n)| !n.facts.datastore.is_empty()))
+            && (have_all_gone || nodes().any(|(_, record)| !record.facts.datastore.is_empty()))
     }
 
     /// The running operation that holds `plugin` in `group`.

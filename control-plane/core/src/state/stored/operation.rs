@@ -155,7 +155,7 @@ impl Step {
         if let Some(entry) = self
             .nodes
             .get_mut(node)
-            .filter(|n| n.verdict != Some(Verdict::Verified))
+            .filter(|entry| entry.verdict != Some(Verdict::Verified))
         {
             let entry = Arc::make_mut(entry);
             entry.verdict = Some(Verdict::Excused);
@@ -256,7 +256,7 @@ impl Operation {
             Preflight::Boot => true,
             Preflight::Parse => false,
             Preflight::Canary => {
-                let first = self.steps.iter().find(|s| s.kind == StepKind::Enable);
+                let first = self.steps.iter().find(|step| step.kind == StepKind::Enable);
                 first.is_some_and(|wave| wave.nodes.contains_key(node))
             }
         }
@@ -308,10 +308,10 @@ impl Operation {
     /// Nodes that were dispatched in any step of these kinds.
     // RENAME: dispatched_nodes
     pub fn touched(&self, kinds: &[StepKind]) -> BTreeSet<NodeId> {
-        let steps = self.steps.iter().filter(|s| kinds.contains(&s.kind));
+        let steps = self.steps.iter().filter(|step| kinds.contains(&step.kind));
         steps
-            .flat_map(|s| s.nodes.iter())
-            .filter(|(_, n)| n.grant.is_some())
+            .flat_map(|step| step.nodes.iter())
+            .filter(|(_, entry)| entry.grant.is_some())
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -322,8 +322,8 @@ impl Operation {
         let nodes_in = |kind: StepKind| -> BTreeSet<_> {
             steps
                 .iter()
-                .filter(|s| s.kind == kind)
-                .flat_map(|s| s.nodes.keys().cloned())
+                .filter(|step| step.kind == kind)
+                .flat_map(|step| step.nodes.keys().cloned())
                 .collect()
         };
         let has_only_rollback_steps = steps.iter().all(|step| {
@@ -358,7 +358,7 @@ impl Operation {
     pub fn has_begun_to_attach(&self) -> bool {
         self.steps
             .iter()
-            .any(|s| s.kind == StepKind::Attach && s.started_at.is_some())
+            .any(|step| step.kind == StepKind::Attach && step.started_at.is_some())
     }
 
     /// The applier's current work. It scans from the detach step until files are deleted, so that a re-created entity
@@ -368,7 +368,7 @@ impl Operation {
         let step = self.current()?;
         let will_attach = self.steps[self.cursor..]
             .iter()
-            .any(|s| s.kind == StepKind::Attach);
+            .any(|step| step.kind == StepKind::Attach);
         let is_removing = self.kind == OperationKind::Remove && !self.is_past_return();
         match step.kind {
             StepKind::Attach => Some(EntityWork::Attach),
@@ -384,7 +384,7 @@ impl Operation {
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.steps
             .iter()
-            .flat_map(|s| s.nodes.keys())
+            .flat_map(|step| step.nodes.keys())
             .filter(|node| !self.has_departed(node))
             .cloned()
             .collect()
@@ -395,6 +395,6 @@ impl Operation {
     pub fn is_past_return(&self) -> bool {
         self.steps
             .iter()
-            .any(|s| s.kind == StepKind::Purge && s.started_at.is_some())
+            .any(|step| step.kind == StepKind::Purge && step.started_at.is_some())
     }
 }

@@ -69,7 +69,10 @@ fn minute_of_week(now: Timestamp) -> i64 {
 
 /// Whether running plugins may be changed now; always true without any window.
 pub fn is_open(windows: &[Window], now: Timestamp) -> bool {
-    windows.is_empty() || windows.iter().any(|w| w.is_open(minute_of_week(now)))
+    windows.is_empty()
+        || windows
+            .iter()
+            .any(|window| window.is_open(minute_of_week(now)))
 }
 
 /// When the next window opens; `None` while one is open, or if there are no windows.
@@ -79,7 +82,7 @@ pub fn opens_at(windows: &[Window], now: Timestamp) -> Option<Timestamp> {
     }
     let minutes = windows
         .iter()
-        .map(|w| w.minutes_until_open(minute_of_week(now)))
+        .map(|window| window.minutes_until_open(minute_of_week(now)))
         .min()?;
     let minute_start = now.0 - now.0 % MINUTE_MS.unsigned_abs();
     Some(Timestamp(

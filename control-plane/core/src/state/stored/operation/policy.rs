@@ -178,7 +178,7 @@ impl Operation {
     /// Until when the wave of step `index` has to stay healthy before the next step. `None` if no step follows, if the
     /// policy has no bake time, or if a person promoted the wave.
     pub fn baking_until(&self, index: usize) -> Option<Timestamp> {
-        let step = self.steps.get(index).filter(|s| s.kind.in_waves())?;
+        let step = self.steps.get(index).filter(|step| step.kind.in_waves())?;
         let is_last_step = index + 1 == self.steps.len();
         if self.policy.bake_ms == 0 || is_last_step || self.interventions.promoted == Some(index) {
             return None;
@@ -223,14 +223,14 @@ impl Operation {
         let verdict_times = self
             .steps
             .iter()
-            .flat_map(|s| s.nodes.values())
-            .filter_map(|n| n.finished_at);
+            .flat_map(|step| step.nodes.values())
+            .filter_map(|entry| entry.finished_at);
         let step_times = self
             .steps
             .iter()
-            .flat_map(|s| [s.started_at, s.finished_at])
+            .flat_map(|step| [step.started_at, step.finished_at])
             .flatten();
-        let intervention_times = self.interventions.notes.iter().map(|n| n.at);
+        let intervention_times = self.interventions.notes.iter().map(|note| note.at);
         verdict_times
             .chain(step_times)
             .chain(intervention_times)

@@ -1,0 +1,160 @@
+//! Decides what an operation on a plugin means for the plugin's managed configurations.
+//!
+//! - They are *suspended* while nodes may lack the plugin: from the start of a removal, and during a
+//!   first install. Agents then leave them alone.
+//! - They are *outdated* if the plugin was removed and installed again since their revision. Only an
+//!   undo of a removal brings configurations back; a new install does not.
+//! - An operation is *finishing* after its last step, while agents write its configurations back, or
+//!   fit them to the schema of the release that now runs.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::time::Timestamp;
+
+use super::Configs;
+use crate::state::command::LogStamp;
+use crate::state::history::Revision;
+use crate::state::model::{ClusterState, Group};
+use crate::state::operation::{Operation, OperationKind, Phase, StepKind};
+
+/// The plugins of the newest revision whose configurations must be left alone.
+// RENAME: suspended_plugins
+pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {
+    let Some(newest) = group.configs.newest() else {
+        return BTreeSet::new();
+    };
+    newest
+        .plugins
+        .iter()
+        .filter(|plugin| {
+            is_suspended(state, group, plugin) || is_outdated(group, plugin, newest.at)
+        })
+        .cloned()
+        .collect()
+}
+
+/// Whether a revision from `at` has the configurations of `plugin` from before its last removal, and the plugin was installed
+/// again without them. An undo of the removal brings them back.
+pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
+    let reinstalled =
+        reinstalled_at(group, plugin).or(group.configs.reinstalled.get(plugin).copied());
+    reinstalled.is_some_and(|reinstalled| at < reinstalled)
+}
+
+/// When the plugin was installed again after its last removal, unless an undo did that.
+fn reinstalled_at(group: &Group, plugin: &str) -> Option<Timestamp> {
+    let history = history_of(group, plugin);
+    let last_removal = history.iter().rposition(Revision::is_removal)?;
+    let install = history.get(last_removal + 1)?;
+    install.undo_to.is_none().then_some(install.at)
+}
+
+fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [Revision] {
+    let entry = group
+        .history
+        .iter()
+        .find(|(name, _)| name.as_str() == plugin);
+    entry.map_or(&[], |(_, revisions)| revisions)
+}
+
+/// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
+/// or was removed.
+pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
+    let Some((_, installed)) = group
+        .plugins
+        .iter()
+        .find(|(name, _)| name.as_str() == plugin)
+    else {
+        return history_of(group, plugin)
+            .last()
+            .is_some_and(Revision::is_removal);
+    };
+    let operation = state.running_operation(installed);
+    let may_be_missing = installed.release.is_none()
+        || operation.is_some_and(|operation| operation.kind == OperationKind::Remove);
+    may_be_missing && !group.configs.finishing.contains_key(plugin)
+}
+
+/// Whether the operation waits at its end for configurations of its plugin that kctl manages.
+pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Operation) -> bool {
+    let Some(group) = state.groups.get(&operation.group) else {
+        return false;
+    };
+    let plugin = operation.plugin.as_str();
+    state.feature_level >= Level::FIVE
+        && group.configs.newest().is_some_and(|newest| {
+            newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
+        })
+}
+
+/// After an operation's last step, asks for a new comparison of the plugin's configurations if they may have to change.
+pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
+    let Some(operation) = state.operations.get(id) else {
+        return;
+    };
+    if operation.current().is_some() || !has_managed_configs(state, operation) {
+        return;
+    }
+    let Some(group) = state.groups.get_mut(&operation.group) else {
+        return;
+    };
+    let Some(former) = former_release(group, operation) else {
+        return;
+    };
+    group
+        .configs
+        .finishing
+        .insert(operation.plugin.to_string(), former);
+    if let Some((_, grant)) = &mut group.configs.applier {
+        *grant = at.grant();
+    }
+}
+
+/// The release that the configurations were last fitted to, if they return with this operation or their schema may change.
+fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
+    let rolls_back = operation.phase == Phase::RollingBack;
+    match operation.kind {
+        // An aborted removal brings the configurations back.
+        OperationKind::Remove => rolls_back.then_some(operation.release),
+        // Of all installs, only the successful undo of a removal does.
+        OperationKind::Install if rolls_back || operation.undo_to.is_none() => None,
+        OperationKind::Install => Some(group.history.get(&operation.plugin)?.last()?.release),
+        // A node fits its declarative file in the same reload.
+        OperationKind::Upgrade if group.configs.in_files => None,
+        OperationKind::Upgrade if rolls_back => {
+            // Nodes that ran an older release may have dropped the fields that it does not know.
+            let may_have_dropped = operation.policy.purpose.goes_back()
+                && !operation.touched(&[StepKind::Restore]).is_empty();
+            may_have_dropped.then_some(operation.release)
+        }
+        OperationKind::Upgrade => operation.previous,
+    }
+}
+
+/// Ends the operation's wait for configurations, and remembers a reinstall. Call it after the plugin's
+/// history has the result of the operation.
+pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Operation) {
+    let Some(group) = state.groups.get_mut(&operation.group) else {
+        return;
+    };
+    let plugin = operation.plugin.to_string();
+    group.configs.finishing.remove(&plugin);
+    if state.feature_level >= Level::FIVE
+        && let Some(at) = reinstalled_at(group, &plugin)
+    {
+        let Configs {
+            reinstalled,
+            revisions,
+            ..
+        } = &mut group.configs;
+        reinstalled.insert(plugin, at);
+        reinstalled.retain(|plugin, _| {
+            revisions
+                .iter()
+                .any(|revision| revision.plugins.contains(plugin))
+        });
+    }
+}

@@ -2,6 +2,9 @@
 //!
 //! The invariants must hold during chaos. Once faults stop, every operation must end, and `plan` must have nothing left
 //! to propose. A failure prints its seed: `CORE_SEED=<n> cargo test -p kctl-core --test core` replays only that run.
+//!
+//! `world`, `people` and `pods` are fixtures; read the top of `core/world.rs` first. This file tests the plain
+//! course of installs and removals, and each other module tests one topic.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -36,11 +39,14 @@ mod verdict;
 #[path = "core/world.rs"]
 mod world;
 
-use kctl_core::state::operation::{OperationKind, Phase};
+use std::collections::BTreeMap;
+
+use kctl_core::state::operation::{OperationKind, Phase, StepKind};
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
-use world::World;
+use world::{Fault, World, module_conflict, node};
 
+/// The seeds of a randomized test: all of them, or only `CORE_SEED`.
 fn seeds() -> Vec<u64> {
     match std::env::var("CORE_SEED") {
         Ok(seed) => vec![seed.parse().expect("CORE_SEED is a number")],
@@ -50,22 +56,22 @@ fn seeds() -> Vec<u64> {
 
 #[test]
 fn operations_end_after_chaos() {
-    let mut wanted = [0_usize; 5];
+    let mut fault_counts = BTreeMap::<Fault, usize>::new();
     for seed in seeds() {
         let mut world = World::new(seed, 3 + (seed % 5) as usize);
         world.install("1.0.0");
-        world.chaos(300);
-        world.heal();
+        world.run_chaos(300);
+        world.finish();
         assert!(
             world.phase().has_ended(),
             "seed {seed}: {:#?}",
             world.operation()
         );
         if world.phase() == Phase::Succeeded {
-            world.configure();
+            world.create_entity();
             world.remove();
-            world.chaos(300);
-            world.heal();
+            world.run_chaos(300);
+            world.finish();
             assert_eq!(
                 world.phase(),
                 Phase::Succeeded,
@@ -74,16 +80,18 @@ fn operations_end_after_chaos() {
             );
             assert_eq!(world.operation().kind, OperationKind::Remove);
         }
-        world.assert_gone();
-        for (sum, n) in wanted.iter_mut().zip(world.faults()) {
-            *sum += n;
+        world.assert_plugin_gone();
+        for fault in &world.injected_faults {
+            *fault_counts.entry(*fault).or_default() += 1;
         }
     }
+
+    // The test proves little unless every kind of fault was frequent.
     if std::env::var("CORE_SEED").is_err() {
-        assert!(
-            wanted.iter().all(|n| *n > 50),
-            "the wanted faults did not occur: {wanted:?}"
-        );
+        for fault in Fault::ALL {
+            let count = fault_counts.get(&fault).copied().unwrap_or_default();
+            assert!(count > 50, "{fault:?} occurred only {count} times");
+        }
     }
 }
 
@@ -92,74 +100,67 @@ fn a_failing_node_rolls_the_install_back() {
     let mut world = World::new(7, 5);
     world.break_node(3);
     world.install("1.0.0");
-    world.heal_but_broken();
+    world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    assert_eq!(
-        world.operation().error.as_ref().map(|e| e.code.as_str()),
-        Some("BROKEN")
-    );
-    world.assert_gone();
+    assert_eq!(world.error().code.as_str(), "BROKEN");
+    world.assert_plugin_gone();
 }
 
 #[test]
 fn a_failed_upgrade_restores_the_former_release() {
     let mut world = World::new(11, 4);
     world.install("1.0.0");
-    world.heal();
+    world.finish();
     world.break_node(2);
     world.install("2.0.0");
-    world.heal_but_broken();
+    world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    world.assert_everywhere("1.0.0");
+    world.assert_running_everywhere("1.0.0");
 }
 
 #[test]
 fn a_removal_waits_for_an_unreachable_node_and_names_it() {
     let mut world = World::new(3, 4);
     world.install("1.0.0");
-    world.heal();
-    world.configure();
+    world.finish();
+    world.create_entity();
+
     world.freeze(2);
     world.remove();
     world.run(400);
     assert_eq!(world.phase(), Phase::Progressing);
     let waiting = world.waiting();
+    for wait in waiting {
+        assert_eq!(wait.node, Some(node(2)), "{waiting:?}");
+    }
     assert!(
         waiting
             .iter()
-            .all(|w| w.node.as_ref().map(|n| n.as_str()) == Some("n2")),
-        "{waiting:?}"
-    );
-    assert!(
-        waiting.iter().any(|w| w.reason == Code::AGENT_UNREACHABLE),
+            .any(|wait| wait.reason == Code::AGENT_UNREACHABLE),
         "{waiting:?}"
     );
     world.assert_files_everywhere();
+
     world.thaw(2);
-    world.heal();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_gone();
+    world.assert_plugin_gone();
 }
 
 #[test]
 fn a_re_created_entity_is_deleted_before_files_are() {
     let mut world = World::new(5, 6);
     world.install("1.0.0");
-    world.heal();
-    world.configure();
+    world.finish();
+    world.create_entity();
     world.remove();
-    world.run_until_disabling();
-    world.configure();
-    world.heal();
+    world.run_until_first_wave_disabled();
+    world.create_entity();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    let detaches = world
-        .operation()
-        .steps
-        .iter()
-        .filter(|s| s.kind.as_str() == "detach")
-        .count();
+    let detaches = world.operation().steps_of(StepKind::Detach).count();
     assert!(detaches >= 2, "{:#?}", world.operation());
-    world.assert_gone();
+    world.assert_plugin_gone();
 }
 
 #[test]
@@ -168,15 +169,16 @@ fn a_node_that_joins_takes_part_in_the_running_operation() {
     world.install("1.0.0");
     world.run(20);
     world.join();
-    world.heal();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_everywhere("1.0.0");
+    world.assert_running_everywhere("1.0.0");
+
     world.remove();
     world.run(5);
     world.join();
-    world.heal();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_gone();
+    world.assert_plugin_gone();
 }
 
 fn luarocks(tree: Option<&str>) -> Method {
@@ -192,26 +194,28 @@ fn each_release_keeps_its_placement_method() {
     let mut world = World::new(21, 4);
     world.method = shared.clone();
     world.install("1.0.0");
-    world.heal();
+    world.finish();
     world.assert_method_everywhere(&shared);
+
     // A failed upgrade by another method goes back to the former one.
     world.break_node(1);
     world.method = Method::Store;
     world.install("2.0.0");
-    world.heal_but_broken();
+    world.finish_despite_faults();
     assert_eq!(world.phase(), Phase::Failed);
-    world.assert_everywhere("1.0.0");
+    world.assert_running_everywhere("1.0.0");
     world.assert_method_everywhere(&shared);
+
     // A successful upgrade leaves nothing of the former method.
-    world.heal();
+    world.finish();
     world.method = Method::Path { dir: None };
     world.install("3.0.0");
-    world.heal();
+    world.finish();
     world.assert_method_everywhere(&Method::Path { dir: None });
     world.remove();
     assert_eq!(world.operation().method, Method::Path { dir: None });
-    world.heal();
-    world.assert_gone();
+    world.finish();
+    world.assert_plugin_gone();
 }
 
 #[test]
@@ -219,12 +223,12 @@ fn the_same_release_can_change_its_method() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3);
         world.install("1.0.0");
-        world.heal();
+        world.finish();
         world.method = luarocks(None);
         world.install("1.0.0");
         assert_eq!(world.operation().kind, OperationKind::Upgrade);
-        world.chaos(100);
-        world.heal();
+        world.run_chaos(100);
+        world.finish();
         let wanted = if world.phase() == Phase::Succeeded {
             luarocks(None)
         } else {
@@ -238,25 +242,25 @@ fn the_same_release_can_change_its_method() {
 fn two_plugins_of_a_group_cannot_bring_different_versions_of_a_module() {
     let mut world = World::new(1, 2);
     world.install("1.0.0");
-    world.heal();
-    let state = world.state_with_modules(&[("golden", "1.0.0", "resty/foo.lua", "a")]);
-    for (module, content, refused) in [
+    world.finish();
+    let state = world.state_with_module("resty/foo.lua", "a");
+    for (module, content, is_conflict) in [
         ("resty/foo.lua", "a", false),
         ("resty/foo.lua", "b", true),
         ("resty/bar.lua", "b", false),
         ("kong/plugins/golden/more.lua", "b", true),
         ("kong/plugins/golden-more/more.lua", "b", false),
     ] {
-        let code = World::conflict(&state, "other", module, content);
+        let code = module_conflict(&state, "other", module, content);
         assert_eq!(
             code.as_deref(),
-            refused.then_some("MODULE_CONFLICT"),
+            is_conflict.then_some("MODULE_CONFLICT"),
             "{module} {content}"
         );
     }
     // The plugin's own former release does not conflict, because it is replaced.
     assert_eq!(
-        World::conflict(&state, "golden", "resty/foo.lua", "b"),
+        module_conflict(&state, "golden", "resty/foo.lua", "b"),
         None
     );
 }
@@ -267,9 +271,9 @@ fn a_node_that_joins_while_a_removal_detaches_again_takes_part_in_it() {
     world.install("1.0.0");
     world.run(200);
     world.remove();
-    world.run_until_disabling();
-    world.reroute_overtaken_by_a_join();
-    world.heal();
+    world.run_until_first_wave_disabled();
+    world.restart_removal_while_a_node_joins();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_gone();
+    world.assert_plugin_gone();
 }

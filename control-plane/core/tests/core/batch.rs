@@ -1,20 +1,23 @@
-//! Batches: operations that begin together, or not at all, and end alike.
+//! Tests batches: operations that begin together or not at all, and then all succeed or all roll back.
 
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::{self, runbook};
+use kctl_core::state::batch::MAX_BATCH;
 use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey, Verdict};
-use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants};
+use kctl_core::state::{ClusterState, Command, apply, invariants};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
-use crate::world::World;
+use crate::world::{World, log_stamp};
 
 const BATCH: &str = "batch-1";
+/// A log index beyond those that the world has used.
+const LOG_INDEX: u64 = 1_000;
 
 /// A copy of the world's current operation for `plugin`, in a batch that has not begun.
-fn part(world: &World, plugin: &str) -> Operation {
+fn batch_operation(world: &World, plugin: &str) -> Operation {
     Operation {
         id: OperationId::new(format!("op-{plugin}")),
         request_id: format!("request-{plugin}"),
@@ -25,31 +28,33 @@ fn part(world: &World, plugin: &str) -> Operation {
     }
 }
 
-/// A world in which an install has just begun, and the parts of a batch of other plugins with the same release.
-fn world_and_parts(plugins: &[&str]) -> (World, Vec<Operation>) {
+/// A world that has just begun to install `golden`, and a batch that installs its release as `plugins`.
+fn world_and_batch(plugins: &[&str]) -> (World, Vec<Operation>) {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
-    let parts = plugins.iter().map(|plugin| part(&world, plugin)).collect();
-    (world, parts)
+    let batch_operations = plugins
+        .iter()
+        .map(|plugin| batch_operation(&world, plugin))
+        .collect();
+    (world, batch_operations)
 }
 
 #[test]
 fn all_operations_of_a_batch_begin_and_each_has_an_audit_record() {
-    let (world, parts) = world_and_parts(&["a", "b", "c"]);
+    let (world, batch_operations) = world_and_batch(&["a", "b", "c"]);
     let mut state = world.state.clone();
-    let at = LogStamp {
-        index: 1_000,
-        offset: 0,
-        proposed_at: world.now,
+    let at = log_stamp(LOG_INDEX, world.now);
+    let command = Command::StartBatch {
+        operations: batch_operations,
     };
-    let command = Command::StartBatch { operations: parts };
     assert_eq!(apply(&mut state, at, command.clone()).unwrap().len(), 3);
     assert_eq!(state.audit.count, world.state.audit.count + 3);
-    let begun = state
+    let started_count = state
         .live_operations()
-        .filter(|o| o.batch.as_deref() == Some(BATCH))
+        .filter(|operation| operation.batch.as_deref() == Some(BATCH))
         .count();
-    assert_eq!(begun, 3);
+    assert_eq!(started_count, 3);
+
     // A retry is recognised and changes nothing.
     let before = state.clone();
     assert_eq!(apply(&mut state, at, command).unwrap().len(), 3);
@@ -58,51 +63,55 @@ fn all_operations_of_a_batch_begin_and_each_has_an_audit_record() {
 
 #[test]
 fn one_rejected_operation_rejects_the_batch_and_is_named() {
-    let (mut world, parts) = world_and_parts(&["a", "golden"]);
+    // The world's own install has locked `golden`.
+    let (world, operations) = world_and_batch(&["a", "golden"]);
     let mut state = world.state.clone();
-    let at = LogStamp {
-        index: 1_000,
-        offset: 0,
-        proposed_at: world.now,
-    };
-    let refused = apply(
-        &mut state,
-        at,
-        Command::StartBatch {
-            operations: parts.clone(),
-        },
-    )
-    .unwrap_err();
-    assert_eq!(refused.code, Code::PLUGIN_BUSY);
-    assert!(refused.message.contains("golden: operation "), "{refused}");
-    assert!(!refused.message.contains("a: "), "{refused}");
+    let at = log_stamp(LOG_INDEX, world.now);
+
+    let rejection = apply(&mut state, at, Command::StartBatch { operations }).unwrap_err();
+    assert_eq!(rejection.code, Code::PLUGIN_BUSY);
+    assert!(
+        rejection.message.contains("golden: operation "),
+        "{rejection}"
+    );
+    assert!(!rejection.message.contains("a: "), "{rejection}");
     assert_eq!(state, world.state);
+}
+
+#[test]
+fn a_batch_needs_one_batch_id_and_a_valid_size() {
+    let (mut world, batch_operations) = world_and_batch(&["a"]);
+    let valid = &batch_operations[0];
+    let without_batch = Operation {
+        batch: None,
+        ..valid.clone()
+    };
+    let of_other_batch = Operation {
+        batch: Some("other".into()),
+        ..valid.clone()
+    };
+
     for wrong in [
         Vec::new(),
-        vec![Operation {
-            batch: None,
-            ..parts[0].clone()
-        }],
-        vec![
-            parts[0].clone(),
-            Operation {
-                batch: Some("other".into()),
-                ..parts[0].clone()
-            },
-        ],
-        vec![parts[0].clone(); 33],
+        vec![without_batch],
+        vec![valid.clone(), of_other_batch],
+        vec![valid.clone(); MAX_BATCH + 1],
     ] {
         let command = Command::StartBatch { operations: wrong };
         assert_eq!(world.try_propose(command).unwrap_err(), "INVALID_OPERATION");
     }
-    // The same plugin twice: the first operation already holds it.
+}
+
+#[test]
+fn a_batch_with_the_same_plugin_twice_is_rejected() {
+    let (mut world, batch_operations) = world_and_batch(&["a"]);
     let twice = Command::StartBatch {
         operations: vec![
-            parts[0].clone(),
+            batch_operations[0].clone(),
             Operation {
                 id: OperationId::new("x"),
                 request_id: "x".into(),
-                ..parts[0].clone()
+                ..batch_operations[0].clone()
             },
         ],
     };
@@ -111,56 +120,52 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
 
 #[test]
 fn a_request_id_cannot_be_reused_for_other_plugins() {
-    let (world, parts) = world_and_parts(&["a", "b"]);
+    let (world, batch_operations) = world_and_batch(&["a", "b"]);
     let mut state = world.state.clone();
-    let at = LogStamp {
-        index: 1_000,
-        offset: 0,
-        proposed_at: world.now,
-    };
+    let at = log_stamp(LOG_INDEX, world.now);
     apply(
         &mut state,
         at,
         Command::StartBatch {
-            operations: vec![parts[0].clone()],
+            operations: vec![batch_operations[0].clone()],
         },
     )
     .unwrap();
-    let more = Command::StartBatch { operations: parts };
+    let more = Command::StartBatch {
+        operations: batch_operations,
+    };
     assert_eq!(
         apply(&mut state, at, more).unwrap_err().code,
         Code::REQUEST_ID_REUSED
     );
 }
 
-/// A batch of two operations, and the replicated state.
-struct Together {
+/// A state with a running batch, which the test moves forward by hand, without agents.
+struct RunningBatch {
     state: ClusterState,
     now: Timestamp,
     index: u64,
 }
 
-impl Together {
-    fn begun(plugins: &[&str]) -> Self {
-        let (world, parts) = world_and_parts(plugins);
-        let mut together = Self {
+impl RunningBatch {
+    fn start(plugins: &[&str]) -> Self {
+        let (world, batch_operations) = world_and_batch(plugins);
+        let mut batch = Self {
             state: world.state,
             now: world.now,
-            index: 1_000,
+            index: LOG_INDEX,
         };
-        together
-            .propose(Command::StartBatch { operations: parts })
+        batch
+            .propose(Command::StartBatch {
+                operations: batch_operations,
+            })
             .unwrap();
-        together
+        batch
     }
 
     fn propose(&mut self, command: Command) -> Result<(), String> {
         self.index += 1;
-        let at = LogStamp {
-            index: self.index,
-            offset: 0,
-            proposed_at: self.now,
-        };
+        let at = log_stamp(self.index, self.now);
         let outcome = apply(&mut self.state, at, command)
             .map(drop)
             .map_err(|rejection| rejection.code.to_string());
@@ -168,15 +173,19 @@ impl Together {
         outcome
     }
 
-    fn of(&self, plugin: &str) -> &Operation {
+    fn operation_of(&self, plugin: &str) -> &Operation {
         &self.state.operations[format!("op-{plugin}").as_str()]
     }
 
     /// Dispatches and verifies all nodes of the plugin's current step.
     fn verify(&mut self, plugin: &str) {
-        let operation = self.of(plugin).id.clone();
-        let step = self.of(plugin).cursor;
-        let nodes: Vec<_> = self.of(plugin).steps[step].nodes.keys().cloned().collect();
+        let operation = self.operation_of(plugin).id.clone();
+        let step = self.operation_of(plugin).cursor;
+        let nodes: Vec<_> = self.operation_of(plugin).steps[step]
+            .nodes
+            .keys()
+            .cloned()
+            .collect();
         let verdicts = nodes
             .iter()
             .map(|node| (node.clone(), Verdict::Verified))
@@ -199,8 +208,8 @@ impl Together {
     }
 
     fn advance(&mut self, plugin: &str) -> Result<(), String> {
-        let operation = self.of(plugin).id.clone();
-        let from = self.of(plugin).cursor;
+        let operation = self.operation_of(plugin).id.clone();
+        let from = self.operation_of(plugin).cursor;
         self.propose(Command::AdvanceCursor {
             operation,
             from,
@@ -211,7 +220,7 @@ impl Together {
 
     /// Moves the plugin's operation to its last step, and verifies the nodes of that.
     fn reach_the_last_step(&mut self, plugin: &str) {
-        while self.of(plugin).cursor + 1 < self.of(plugin).steps.len() {
+        while self.operation_of(plugin).cursor + 1 < self.operation_of(plugin).steps.len() {
             self.verify(plugin);
             self.advance(plugin).unwrap();
         }
@@ -219,15 +228,18 @@ impl Together {
     }
 
     fn abort(&mut self, plugin: &str) -> Result<(), String> {
-        let operation = self.of(plugin);
+        let operation = self.operation_of(plugin);
         let from = operation.cursor;
         let steps = runbook::abort(&self.state, operation);
+        self.intervene(plugin, Intervention::Abort { from, steps })
+    }
+
+    fn intervene(&mut self, plugin: &str, what: Intervention) -> Result<(), String> {
+        let operation = self.operation_of(plugin).id.clone();
         let request = RequestKey {
-            id: format!("abort-{}", self.index),
+            id: format!("request-{}", self.index),
             body: String::new(),
         };
-        let operation = operation.id.clone();
-        let what = Intervention::Abort { from, steps };
         self.propose(Command::Intervene {
             operation,
             request,
@@ -239,70 +251,67 @@ impl Together {
     /// What the leader would propose for the plugin's operation, and the reasons why it waits.
     fn plan(&self, plugin: &str) -> (Option<Command>, Vec<String>) {
         let plan = rollout::plan(&self.state, &Fleet::default(), self.now);
-        let id = &self.of(plugin).id;
+        let id = &self.operation_of(plugin).id;
         let reasons = plan.report[id]
             .iter()
-            .map(|w| w.reason.to_string())
+            .map(|wait| wait.reason.to_string())
             .collect();
-        let about = |c: &Command| matches!(c, Command::Reroute { operation, .. } | Command::AdvanceCursor { operation, .. } if operation == id);
-        (plan.commands.into_iter().find(about), reasons)
+        let command = plan.commands.into_iter().find(|command| match command {
+            Command::Reroute { operation, .. } | Command::AdvanceCursor { operation, .. } => {
+                operation == id
+            }
+            _ => false,
+        });
+        (command, reasons)
     }
 }
 
 #[test]
 fn no_operation_passes_its_last_step_before_the_whole_batch_is_ready() {
-    let mut both = Together::begun(&["a", "b"]);
-    both.reach_the_last_step("a");
-    assert_eq!(both.advance("a").unwrap_err(), "SUPERSEDED");
-    assert_eq!(both.plan("a"), (None, vec!["BATCH_BEHIND".to_owned()]));
-    both.reach_the_last_step("b");
-    both.advance("a").unwrap();
+    let mut batch = RunningBatch::start(&["a", "b"]);
+    batch.reach_the_last_step("a");
+    assert_eq!(batch.advance("a").unwrap_err(), "SUPERSEDED");
+    let (command, reasons) = batch.plan("a");
+    assert_eq!(command, None);
+    assert_eq!(reasons, ["BATCH_BEHIND"]);
+
+    batch.reach_the_last_step("b");
+    batch.advance("a").unwrap();
+
     // From here on, neither can roll back.
-    assert_eq!(both.abort("b").unwrap_err(), "PAST_POINT_OF_NO_RETURN");
-    both.advance("b").unwrap();
+    assert_eq!(batch.abort("b").unwrap_err(), "PAST_POINT_OF_NO_RETURN");
+    batch.advance("b").unwrap();
     for plugin in ["a", "b"] {
-        let operation = both.of(plugin).id.clone();
-        both.propose(Command::FinishOperation {
-            operation,
-            phase: Phase::Succeeded,
-            unserved: Default::default(),
-        })
-        .unwrap();
+        let operation = batch.operation_of(plugin).id.clone();
+        batch
+            .propose(Command::FinishOperation {
+                operation,
+                phase: Phase::Succeeded,
+                unserved: Default::default(),
+            })
+            .unwrap();
     }
 }
 
 #[test]
 fn if_one_operation_rolls_back_the_whole_batch_does() {
-    for paused in [false, true] {
-        let mut both = Together::begun(&["a", "b"]);
-        both.reach_the_last_step("a");
-        if paused {
-            let request = RequestKey {
-                id: "pause".into(),
-                body: String::new(),
-            };
-            let operation = both.of("a").id.clone();
-            let reason = String::new();
-            let what = Intervention::Pause;
-            both.propose(Command::Intervene {
-                operation,
-                request,
-                reason,
-                what,
-            })
-            .unwrap();
+    for is_paused in [false, true] {
+        let mut batch = RunningBatch::start(&["a", "b"]);
+        batch.reach_the_last_step("a");
+        if is_paused {
+            batch.intervene("a", Intervention::Pause).unwrap();
         }
-        both.verify("b");
-        both.abort("b").unwrap();
-        assert_eq!(both.advance("a").unwrap_err(), "SUPERSEDED");
-        let (command, _) = both.plan("a");
-        both.propose(command.unwrap()).unwrap();
-        let operation = both.of("a");
+        batch.verify("b");
+        batch.abort("b").unwrap();
+
+        // Now `a` cannot finish, and the leader rolls it back.
+        assert_eq!(batch.advance("a").unwrap_err(), "SUPERSEDED");
+        let (command, _) = batch.plan("a");
+        batch.propose(command.unwrap()).unwrap();
+        let operation = batch.operation_of("a");
         let error = operation.error.clone().unwrap();
-        assert_eq!(
-            (operation.phase, error.code.as_str()),
-            (Phase::RollingBack, "BATCH_WENT_BACK")
-        );
+        assert_eq!(operation.phase, Phase::RollingBack);
+        assert_eq!(error.code.as_str(), "BATCH_WENT_BACK");
         assert!(
             error.message.contains("ABORTED called off: enough"),
             "{}",

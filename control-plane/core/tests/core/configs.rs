@@ -1,4 +1,5 @@
-//! Plugin configurations: revisions, the one node that writes them, and when Kong has them.
+//! Tests managed plugin configurations: their revisions, the one node that writes them to Kong, and the
+//! watch on traffic afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,28 +13,29 @@ use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
-use kctl_core::state::{ClusterState, Command, LogStamp, apply, restored};
+use kctl_core::state::{ClusterState, Command, apply, restored};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::digest::Digest;
-use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Failure, KongState, LatePlane};
+use kctl_shared::spec::{Failure, KongFacts, KongState, LatePlane};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
 use kctl_shared::traffic::TrafficReport;
 
-use crate::world::group;
+use crate::world::{group, log_stamp, node};
 
-/// Two nodes with an Admin API, whose agents report at once.
-struct Group {
+/// Outside of an operation, an agent reports every three seconds.
+const SLICES_PER_REPORT: u64 = 6;
+/// When Kong gets the revision in [`run_watch`].
+const REVISION_SECOND: u64 = 20;
+const SLICES_PER_SECOND: u64 = 1_000 / SLICE_MS;
+
+/// Two nodes with an Admin API. The test writes their reports by hand.
+struct Cluster {
     state: ClusterState,
     fleet: Fleet,
     now: Timestamp,
     index: u64,
-}
-
-fn node(n: usize) -> NodeId {
-    NodeId::parse(&format!("n{n}")).unwrap()
 }
 
 pub fn revision(number: u32) -> ConfigRevision {
@@ -55,9 +57,9 @@ pub fn revision(number: u32) -> ConfigRevision {
     }
 }
 
-impl Group {
+impl Cluster {
     fn new() -> Self {
-        let mut group = Self {
+        let mut cluster = Self {
             state: ClusterState::current(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
@@ -70,38 +72,38 @@ impl Group {
                 propagation_ms: 0,
             };
             let nonce = n.to_string();
-            let group_name = crate::world::group();
             let register = Command::RegisterNode {
                 node: node(n),
-                group: group_name,
+                group: group(),
                 nonce,
                 boot: 1,
                 facts,
             };
-            group.apply(register).unwrap();
-            group.hear(n, None);
+            cluster.apply(register).unwrap();
+            cluster.report(n, None);
         }
-        group
+        cluster
     }
 
     fn apply(&mut self, command: Command) -> Result<Vec<Event>, Rejection> {
         self.index += 1;
-        let at = LogStamp {
-            index: self.index,
-            offset: 0,
-            proposed_at: self.now,
-        };
+        let at = log_stamp(self.index, self.now);
         apply(&mut self.state, at, command)
     }
 
-    fn set(&mut self, revision: ConfigRevision) -> Result<Vec<Event>, Rejection> {
+    fn set_revision(&mut self, revision: ConfigRevision) -> Result<Vec<Event>, Rejection> {
         self.apply(Command::SetConfigs {
             group: group(),
             revision: Box::new(revision),
         })
     }
 
-    fn hear(&mut self, n: usize, configs: Option<ConfigReport>) {
+    fn kong_mut(&mut self, n: usize) -> &mut KongFacts {
+        &mut self.fleet.reports.get_mut(&node(n)).unwrap().status.kong
+    }
+
+    /// The node reports a running Kong, and `configs` as the result of its task.
+    fn report(&mut self, n: usize, configs: Option<ConfigReport>) {
         let mut report = AgentReport {
             boot: 1,
             last_seen: self.now,
@@ -115,8 +117,8 @@ impl Group {
         self.fleet.reports.insert(node(n), report);
     }
 
-    /// Lets the leader decide until it has nothing to propose.
-    fn decide(&mut self) -> usize {
+    /// Lets the leader plan until it has nothing to propose. Returns the number of commands.
+    fn run_leader(&mut self) -> usize {
         let mut decisions = 0;
         loop {
             let commands = plan(&self.state, &self.fleet, self.now).commands;
@@ -140,10 +142,10 @@ impl Group {
     }
 
     /// The node reports that Kong has everything but `refused`.
-    fn finish(&mut self, n: usize, refused: BTreeMap<String, Failure>) {
+    fn report_done(&mut self, n: usize, refused: BTreeMap<String, Failure>) {
         let task = self.task(n).unwrap();
         let differing = u32::try_from(refused.len()).unwrap();
-        self.hear(
+        self.report(
             n,
             Some(ConfigReport {
                 scans: 1,
@@ -153,60 +155,86 @@ impl Group {
             }),
         );
     }
+
+    /// Node 0 reports that it is done, but that the data plane `id` has lost its connection.
+    fn report_disconnected_plane(&mut self, id: &str) {
+        let plane = LatePlane {
+            id: id.into(),
+            name: "vm (127.0.0.1)".into(),
+            connected: false,
+        };
+        let report = ConfigReport {
+            scans: 1,
+            late: vec![plane],
+            ..ConfigReport::of(&self.task(0).unwrap())
+        };
+        self.report(0, Some(report));
+    }
 }
 
-/// The outcome of a revision that Kong gets in second 20, with its default delay of 10 seconds.
-/// `answers`: for a second, the successes, 4xx and 5xx in each half of it.
-fn watched(phase: u64, answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
-    let mut group = Group::new();
+fn successes(count: u64) -> Counts {
+    Counts {
+        successes: count,
+        ..Counts::default()
+    }
+}
+
+fn denials(count: u64) -> Counts {
+    Counts {
+        client_errors: count,
+        ..Counts::default()
+    }
+}
+
+/// Runs the watch of a revision that Kong gets in [`REVISION_SECOND`], and that its workers have 10 seconds
+/// later. `answers` gives the answers in each slice of a second. `report_offset` shifts the reports by some slices.
+fn run_watch(report_offset: u64, answers: impl Fn(u64) -> Counts) -> WatchOutcome {
+    let mut cluster = Cluster::new();
     let mut traffic = TrafficReport {
         busy: true,
         config_delay_ms: 10_000,
         ..TrafficReport::default()
     };
-    for half in 0..100 {
-        if half == 40 {
+    for slice_number in 0..100 {
+        if slice_number == REVISION_SECOND * SLICES_PER_SECOND {
             let watch = RevisionWatch {
                 check: TrafficCheck::Enforce,
                 ..RevisionWatch::default()
             };
-            group.hear(1, None);
-            group
-                .set(ConfigRevision {
+            cluster.report(1, None);
+            cluster
+                .set_revision(ConfigRevision {
                     watch: Some(watch),
                     ..revision(1)
                 })
                 .unwrap();
-            group.decide();
-            group.finish(0, BTreeMap::new());
+            cluster.run_leader();
+            cluster.report_done(0, BTreeMap::new());
         }
 
-        group.now = group.now.plus_ms(SLICE_MS);
-        let [successes, client_errors, server_errors] = answers(half / 2);
-        let requests = successes + client_errors + server_errors;
-        let counts = Counts {
-            requests,
-            successes,
-            client_errors,
-            server_errors,
-            ..Counts::default()
-        };
+        cluster.now = cluster.now.plus_ms(SLICE_MS);
+        let second = slice_number / SLICES_PER_SECOND;
+        let mut counts = answers(second);
+        counts.requests = counts.answers();
         traffic.timeline.push(
             Slice {
                 counts,
                 ..Slice::default()
             },
-            group.now,
+            cluster.now,
         );
-        let report = group.fleet.reports.get_mut(&node(0)).unwrap();
-        // Outside of an operation, an agent reports every three seconds.
-        if half % 6 == phase || report.status.traffic.is_none() {
-            (report.status.traffic, report.measured_at) = (Some(traffic.clone()), group.now);
+        let report = cluster.fleet.reports.get_mut(&node(0)).unwrap();
+        if slice_number % SLICES_PER_REPORT == report_offset || report.status.traffic.is_none() {
+            report.status.traffic = Some(traffic.clone());
+            report.measured_at = cluster.now;
         }
-        (report.last_seen, report.lease_until) = (group.now, group.now.plus_ms(LEASE_MS));
+        report.last_seen = cluster.now;
+        report.lease_until = cluster.now.plus_ms(LEASE_MS);
 
-        group.decide();
-        if let Some(outcome) = (half >= 40).then(|| group.newest().outcome()).flatten() {
+        cluster.run_leader();
+        if second >= REVISION_SECOND
+            && let Some(outcome) = cluster.newest().outcome()
+        {
             return outcome.clone();
         }
     }
@@ -215,82 +243,90 @@ fn watched(phase: u64, answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
 
 #[test]
 fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
-    let denied = watched(0, |second| match second {
-        ..3 | 30.. => [0, 15, 0],
-        _ => [15, 0, 0],
+    let denied = run_watch(0, |second| match second {
+        ..3 | 30.. => denials(15),
+        _ => successes(15),
     });
     assert!(denied.is_worse, "{denied:?}");
     assert!(denied.checked.contains("were 4xx"), "{denied:?}");
 
-    let failing = watched(
-        0,
-        |second| if second < 30 { [50, 0, 0] } else { [47, 0, 3] },
-    );
+    let failing = run_watch(0, |second| match second {
+        ..30 => successes(50),
+        _ => Counts {
+            server_errors: 3,
+            ..successes(47)
+        },
+    });
     assert_eq!(failing.harm.map(|harm| harm.code), Some(Code::ERRORS_ROSE));
 }
 
 #[test]
 fn a_denial_is_reported_although_requests_began_to_succeed_just_before_it() {
-    for (phase, healthy_from) in
-        (0..6).flat_map(|phase| (16..19).map(move |second| (phase, second)))
-    {
-        let denied = watched(phase, |second| match second {
-            ..3 => [0, 5, 0],
-            24.. => [0, 15, 0],
-            _ => [if second < healthy_from { 0 } else { 15 }, 0, 0],
-        });
-        assert!(
-            denied.is_worse,
-            "phase {phase}, from second {healthy_from}: {denied:?}"
-        );
+    for report_offset in 0..SLICES_PER_REPORT {
+        for healthy_from in 16..19 {
+            let denied = run_watch(report_offset, |second| match second {
+                ..3 => denials(5),
+                24.. => denials(15),
+                _ if second < healthy_from => Counts::default(),
+                _ => successes(15),
+            });
+            assert!(
+                denied.is_worse,
+                "phase {report_offset}, from second {healthy_from}: {denied:?}"
+            );
+        }
     }
 }
 
 #[test]
 fn one_node_writes_until_kong_has_the_revision_and_then_only_watches() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    assert_eq!(group.decide(), 1);
-    let task = group.task(0).unwrap();
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    assert_eq!(cluster.run_leader(), 1);
+    let task = cluster.task(0).unwrap();
     assert!(task.write);
-    assert!(task.set == revision(1).set);
-    assert_eq!(group.task(1), None);
+    assert_eq!(task.set, revision(1).set);
+    assert_eq!(cluster.task(1), None);
+
+    // A configuration that Kong rejects does not keep the revision open.
     let refused = BTreeMap::from([("id".to_owned(), Failure::new(Code::ENTITY_REFUSED, "no"))]);
-    group.finish(0, refused.clone());
-    assert_eq!(group.decide(), 1);
-    assert_eq!(group.newest().applied, Some(refused));
-    assert!(!group.task(0).unwrap().write);
+    cluster.report_done(0, refused.clone());
+    assert_eq!(cluster.run_leader(), 1);
+    assert_eq!(cluster.newest().applied, Some(refused));
+    assert!(!cluster.task(0).unwrap().write);
+
+    // The remaining task follows the group's setting for drift.
     let heal = GroupChange::HealConfigs(true);
     let heal = Command::ChangeGroup {
-        group: crate::world::group(),
+        group: group(),
         change: heal,
         reason: String::new(),
     };
-    group.apply(heal).unwrap();
-    assert!(group.task(0).unwrap().heal);
+    cluster.apply(heal).unwrap();
+    assert!(cluster.task(0).unwrap().heal);
 }
 
 #[test]
 fn an_answer_about_an_older_revision_does_not_count_for_the_newest() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
-    group.finish(0, BTreeMap::new());
-    group.set(revision(2)).unwrap();
-    assert_eq!(group.decide(), 0);
-    assert_eq!(group.newest().applied, None);
-    group.finish(0, BTreeMap::new());
-    group.decide();
-    assert!(group.newest().applied.is_some());
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+    cluster.report_done(0, BTreeMap::new());
+    cluster.set_revision(revision(2)).unwrap();
+    assert_eq!(cluster.run_leader(), 0);
+    assert_eq!(cluster.newest().applied, None);
+    cluster.report_done(0, BTreeMap::new());
+    cluster.run_leader();
+    assert!(cluster.newest().applied.is_some());
 }
 
 #[test]
-fn what_an_agent_restored_is_recorded_once() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
-    group.finish(0, BTreeMap::new());
-    group.decide();
+fn each_healing_of_drift_gets_one_audit_record() {
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+    cluster.report_done(0, BTreeMap::new());
+    cluster.run_leader();
     let healed = |at| {
         Some(HealReport {
             at: Timestamp(at),
@@ -301,176 +337,162 @@ fn what_an_agent_restored_is_recorded_once() {
         let report = ConfigReport {
             scans: 1,
             healed: healed(at),
-            ..ConfigReport::of(&group.task(0).unwrap())
+            ..ConfigReport::of(&cluster.task(0).unwrap())
         };
-        group.hear(0, Some(report));
-        assert_eq!(group.decide(), records);
+        cluster.report(0, Some(report));
+        assert_eq!(cluster.run_leader(), records);
     }
-    let last = group.state.audit.recent.back().unwrap();
-    assert_eq!(
-        (&*last.verb, &*last.detail),
-        ("config.heal", "cors differs")
-    );
+    let last = cluster.state.audit.recent.back().unwrap();
+    assert_eq!(&*last.verb, "config.heal");
+    assert_eq!(&*last.detail, "cors differs");
 }
 
 #[test]
-fn a_data_plane_that_lost_its_control_plane_counts_while_it_serves() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
-    let late = |id: &str| LatePlane {
-        id: id.into(),
-        name: "vm (127.0.0.1)".into(),
-        connected: false,
-    };
-    let answer = |group: &mut Group, late| {
-        let report = ConfigReport::of(&group.task(0).unwrap());
-        group.hear(
-            0,
-            Some(ConfigReport {
-                scans: 1,
-                late,
-                ..report
-            }),
-        );
-        group.decide()
-    };
-    group
-        .fleet
-        .reports
-        .get_mut(&node(1))
-        .unwrap()
-        .status
-        .kong
-        .plane = "known".into();
-    assert_eq!(answer(&mut group, vec![late("known")]), 0);
-    let configs = &group.state.groups[&crate::world::group()].configs;
-    let told = waiting(
-        &group.state,
-        &group.fleet,
-        group.now,
-        &crate::world::group(),
+fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+
+    cluster.kong_mut(1).plane = "known".into();
+    cluster.report_disconnected_plane("known");
+    assert_eq!(cluster.run_leader(), 0);
+    let configs = &cluster.state.groups[&group()].configs;
+    let wait = waiting(
+        &cluster.state,
+        &cluster.fleet,
+        cluster.now,
+        &group(),
         configs,
     )
     .unwrap();
-    assert_eq!(
-        (told.reason.as_str(), told.node),
-        ("DATA_PLANE_BEHIND", Some(node(1)))
-    );
-    // No agent runs beside the other one, which can be a machine that no longer exists.
-    assert_eq!(answer(&mut group, vec![late("unknown")]), 1);
-    group.set(revision(2)).unwrap();
-    group
-        .fleet
-        .reports
-        .get_mut(&node(1))
-        .unwrap()
-        .status
-        .kong
-        .state = KongState::Down;
-    assert_eq!(answer(&mut group, vec![late("known")]), 1);
+    assert_eq!(wait.reason.as_str(), "DATA_PLANE_BEHIND");
+    assert_eq!(wait.node, Some(node(1)));
+
+    // A data plane without an agent may be a machine that no longer exists.
+    cluster.report_disconnected_plane("unknown");
+    assert_eq!(cluster.run_leader(), 1);
+
+    // A data plane whose Kong is down serves nothing.
+    cluster.set_revision(revision(2)).unwrap();
+    cluster.kong_mut(1).state = KongState::Down;
+    cluster.report_disconnected_plane("known");
+    assert_eq!(cluster.run_leader(), 1);
 }
 
 #[test]
 fn another_node_takes_over_only_after_the_lease() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+
     // The first node falls silent.
-    group.now = group.now.plus_ms(LEASE_MS + 1);
-    group.hear(1, None);
-    assert_eq!((group.decide(), group.task(1)), (0, None));
-    group.now = group.now.plus_ms(LEASE_MS);
-    group.hear(1, None);
-    assert_eq!(group.decide(), 1);
-    assert!(group.task(1).is_some());
-    assert!(group.task(0).is_none());
+    cluster.now = cluster.now.plus_ms(LEASE_MS + 1);
+    cluster.report(1, None);
+    assert_eq!(cluster.run_leader(), 0);
+    assert_eq!(cluster.task(1), None);
+
+    // Now the margin after the lease has passed too.
+    cluster.now = cluster.now.plus_ms(LEASE_MS);
+    cluster.report(1, None);
+    assert_eq!(cluster.run_leader(), 1);
+    assert!(cluster.task(1).is_some());
+    assert!(cluster.task(0).is_none());
 }
 
 #[test]
 fn another_node_takes_over_from_one_whose_kong_is_down() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
-    group
-        .fleet
-        .reports
-        .get_mut(&node(0))
-        .unwrap()
-        .status
-        .kong
-        .state = KongState::Down;
-    assert_eq!(group.decide(), 1);
-    assert!(group.task(1).is_some());
-    assert!(group.task(0).is_none());
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+    cluster.kong_mut(0).state = KongState::Down;
+    assert_eq!(cluster.run_leader(), 1);
+    assert!(cluster.task(1).is_some());
+    assert!(cluster.task(0).is_none());
 }
 
 #[test]
 fn after_a_restore_nodes_only_compare() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
-    let at = LogStamp {
-        index: 100,
-        offset: 0,
-        proposed_at: group.now,
-    };
-    restored(&mut group.state, at, 2, &BTreeMap::new(), 99);
-    (group.index, group.fleet.reports) = (100, BTreeMap::new());
-    group.hear(0, None);
-    group.decide();
-    let task = group.task(0).unwrap();
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+
+    let at = log_stamp(100, cluster.now);
+    let new_epoch = 2;
+    restored(
+        &mut cluster.state,
+        at,
+        new_epoch,
+        &BTreeMap::new(),
+        at.index - 1,
+    );
+    cluster.index = at.index;
+    cluster.fleet.reports.clear();
+
+    cluster.report(0, None);
+    cluster.run_leader();
+    let task = cluster.task(0).unwrap();
     assert!(!task.write);
     assert!(!task.heal);
 }
 
 #[test]
 fn a_revision_that_does_not_follow_the_newest_is_rejected_and_a_retry_is_not() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
     let late = ConfigRevision {
         request: revision(9).request,
         ..revision(1)
     };
-    assert_eq!(group.set(late).unwrap_err().code, Code::CONFIG_CHANGED);
-    let records = group.state.audit.count;
-    let again = group.set(revision(1)).unwrap();
-    assert!(matches!(again[..], [Event::ConfigsSet { revision: 1, .. }]));
-    assert_eq!(group.state.audit.count, records);
+    assert_eq!(
+        cluster.set_revision(late).unwrap_err().code,
+        Code::CONFIG_CHANGED
+    );
+
+    let records = cluster.state.audit.count;
+    let retry_events = cluster.set_revision(revision(1)).unwrap();
+    assert!(matches!(
+        retry_events[..],
+        [Event::ConfigsSet { revision: 1, .. }]
+    ));
+    assert_eq!(cluster.state.audit.count, records);
+
     let mut other = revision(1);
     other.request.body = "another body".into();
-    assert_eq!(group.set(other).unwrap_err().code, Code::REQUEST_ID_REUSED);
+    assert_eq!(
+        cluster.set_revision(other).unwrap_err().code,
+        Code::REQUEST_ID_REUSED
+    );
 }
 
 #[test]
 fn a_held_group_writes_nothing() {
-    let mut group = Group::new();
-    group.set(revision(1)).unwrap();
-    group.decide();
+    let mut cluster = Cluster::new();
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
     for (change, held) in [(GroupChange::Hold, true), (GroupChange::Unhold, false)] {
-        let group_name = crate::world::group();
-        let before = node_spec(&group.state, &node(0)).generation;
-        group
+        let before = node_spec(&cluster.state, &node(0)).generation;
+        cluster
             .apply(Command::ChangeGroup {
-                group: group_name,
+                group: group(),
                 change,
                 reason: String::new(),
             })
             .unwrap();
-        assert_eq!(group.task(0).unwrap().held, held);
+        assert_eq!(cluster.task(0).unwrap().held, held);
         // An agent rejects another spec of the same generation.
-        assert!(node_spec(&group.state, &node(0)).generation > before);
+        assert!(node_spec(&cluster.state, &node(0)).generation > before);
     }
 }
 
 #[test]
 fn old_revisions_are_forgotten() {
-    let mut group = Group::new();
+    let mut cluster = Cluster::new();
     for number in 1..=30 {
-        group.set(revision(number)).unwrap();
+        cluster.set_revision(revision(number)).unwrap();
     }
-    let kept = &group.state.groups[&crate::world::group()].configs.revisions;
-    assert_eq!((kept.len(), kept[0].number), (20, 11));
-    assert!(group.state.artifacts().contains(&revision(30).set));
-    assert!(!group.state.artifacts().contains(&revision(10).set));
+    let kept = &cluster.state.groups[&group()].configs.revisions;
+    assert_eq!(kept.len(), 20);
+    assert_eq!(kept[0].number, 11);
+    assert!(cluster.state.artifacts().contains(&revision(30).set));
+    assert!(!cluster.state.artifacts().contains(&revision(10).set));
 }

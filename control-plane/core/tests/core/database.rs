@@ -1,4 +1,4 @@
-//! Rollouts while Kong cannot reach its database.
+//! Tests that a rollout waits, and does not blame the release, while Kong cannot reach its database.
 
 use kctl_core::rollout::traffic::verdict::measure_baseline;
 use kctl_core::state::operation::{Phase, Policy};
@@ -12,7 +12,7 @@ const NODES: usize = 4;
 /// Longer than the bake, and than a Kong may be unready.
 const OUTAGE_MS: u64 = 30_000;
 
-fn installing(policy: Policy) -> World {
+fn start_install(policy: Policy) -> World {
     let mut world = World::new(1, NODES);
     world.policy = Policy {
         bake_ms: 5_000,
@@ -22,32 +22,33 @@ fn installing(policy: Policy) -> World {
     world
 }
 
-fn baking() -> World {
-    let mut world = installing(Policy::default());
-    world.run_until("baking", |w| w.waits_for("BAKING"));
+fn start_baking() -> World {
+    let mut world = start_install(Policy::default());
+    world.run_until("baking", |world| world.is_waiting_for("BAKING"));
     world
 }
 
-fn cut_for_a_while(world: &mut World) {
+fn run_without_database(world: &mut World) {
     world.cut_database();
     let end = world.now.plus_ms(OUTAGE_MS);
-    world.run_until("the end of the outage", |w| w.now >= end);
+    world.run_until("the end of the outage", |world| world.now >= end);
 }
 
-fn failure(world: &mut World) -> Code {
-    world.run_until("the failure", |w| w.operation().error.is_some());
-    world.operation().error.clone().unwrap().code
+fn run_until_failure(world: &mut World) -> Code {
+    world.run_until("the failure", |world| world.operation().error.is_some());
+    world.error().code
 }
 
 #[test]
 fn an_outage_at_any_moment_is_one_wait_and_the_rollout_goes_on() {
+    // Begin the outage after each possible number of rounds, until the rollout is over before it.
     for rounds in 0.. {
-        let mut world = installing(Policy::default());
+        let mut world = start_install(Policy::default());
         world.run(rounds);
-        if (0..NODES).all(|n| world.has(n)) {
+        if (0..NODES).all(|n| world.has_loaded(n)) {
             break;
         }
-        cut_for_a_while(&mut world);
+        run_without_database(&mut world);
         let reasons: Vec<_> = world.waiting().iter().map(|wait| &wait.reason).collect();
         assert_eq!(
             reasons,
@@ -55,51 +56,53 @@ fn an_outage_at_any_moment_is_one_wait_and_the_rollout_goes_on() {
             "after {rounds} rounds"
         );
 
-        world.mend_database();
-        world.heal();
+        world.restore_database();
+        world.finish();
         assert_eq!(world.phase(), Phase::Succeeded, "after {rounds} rounds");
     }
 }
 
 #[test]
 fn past_any_deadline_the_failure_names_the_database() {
-    let impatient = Policy {
+    let short_deadline = Policy {
         progress_deadline_ms: 10_000,
         ..Policy::default()
     };
     for mut world in [
-        installing(Policy::default()),
-        installing(impatient),
-        baking(),
+        start_install(Policy::default()),
+        start_install(short_deadline),
+        start_baking(),
     ] {
         world.cut_database();
         world.run(40);
         world.now = world
             .now
             .plus_ms(world.operation().policy.node_deadline_ms / 2);
-        assert_eq!(failure(&mut world), Code::DATABASE_UNREACHABLE);
+        assert_eq!(run_until_failure(&mut world), Code::DATABASE_UNREACHABLE);
 
-        world.mend_database();
-        world.heal();
-        world.assert_gone();
+        world.restore_database();
+        world.finish();
+        world.assert_plugin_gone();
     }
 }
 
 #[test]
 fn a_kong_that_stays_unready_after_the_outage_fails_after_the_usual_time() {
-    let mut world = baking();
-    (0..NODES).for_each(|n| world.unready(n, true));
-    cut_for_a_while(&mut world);
+    let mut world = start_baking();
+    for n in 0..NODES {
+        world.make_unready(n);
+    }
+    run_without_database(&mut world);
 
-    world.mend_database();
+    world.restore_database();
     world.run(2);
     assert_eq!(world.phase(), Phase::Progressing);
-    assert_eq!(failure(&mut world), Code::NOT_READY);
+    assert_eq!(run_until_failure(&mut world), Code::NOT_READY);
 }
 
 #[test]
 fn a_release_is_compared_with_the_time_before_a_long_outage() {
-    let served = Counts {
+    let healthy_second = Counts {
         requests: 10,
         successes: 10,
         ..Counts::default()
@@ -110,7 +113,7 @@ fn a_release_is_compared_with_the_time_before_a_long_outage() {
     };
     let mut timeline = Timeline::default();
     for second in 0..400 {
-        let counts = if second < 200 { served } else { outage };
+        let counts = if second < 200 { healthy_second } else { outage };
         timeline.push(
             Slice {
                 counts,
@@ -120,6 +123,10 @@ fn a_release_is_compared_with_the_time_before_a_long_outage() {
         );
     }
 
-    let before = measure_baseline(timeline.ending_at(timeline.until), timeline.until);
-    assert_eq!(before.successes * 1_000 / before.ms, served.successes);
+    let baseline = measure_baseline(timeline.ending_at(timeline.until), timeline.until);
+    // The outage does not dilute the rate of requests a second.
+    assert_eq!(
+        baseline.successes * 1_000 / baseline.ms,
+        healthy_second.successes
+    );
 }

@@ -1,4 +1,5 @@
-//! Ephemeral nodes: what operations do when they go, who may take their names, and that they leave nothing behind.
+//! Tests ephemeral nodes (*pods*): what operations do when they go, which agent may take a name, and that
+//! they leave nothing behind in the state. The first pod of an install is its *canary*, the first wave.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +22,11 @@ use kctl_shared::digest::Digest;
 use kctl_shared::time::Timestamp;
 
 use crate::configs::revision;
-use crate::pods::{FORGET_AFTER_MS, PERSON, Pods, node};
+use crate::pods::{FORGET_AFTER_MS, PERSON, Pods, Stream, node};
 use crate::world::group;
 
 /// The verified nodes of each wave.
-fn waves(operation: &Operation) -> Vec<Vec<&str>> {
+fn verified_by_wave(operation: &Operation) -> Vec<Vec<&str>> {
     let waves = operation
         .steps
         .iter()
@@ -39,24 +40,23 @@ fn waves(operation: &Operation) -> Vec<Vec<&str>> {
         .collect()
 }
 
-fn error(operation: &Operation) -> (Phase, Option<Code>) {
-    (
-        operation.phase,
-        operation.error.as_ref().map(|error| error.code.clone()),
-    )
+#[track_caller]
+fn assert_ended(operation: &Operation, phase: Phase, code: Option<Code>) {
+    assert_eq!(operation.phase, phase);
+    assert_eq!(operation.error.clone().map(|error| error.code), code);
 }
 
-fn installed(names: &[&str]) -> Pods {
+fn pods_with_plugin(names: &[&str]) -> Pods {
     let mut pods = Pods::new(names);
     pods.install();
-    assert_eq!(pods.finish().phase, Phase::Succeeded);
+    assert_eq!(pods.run_to_end().phase, Phase::Succeeded);
     pods
 }
 
 /// For each pod in turn: runs the operation until its spec enables the release, then ends the pod with `cause`.
 fn end_canaries(pods: &mut Pods, names: &[&str], cause: Departure) {
     for name in names {
-        pods.run_until(|pods| pods.enables(name));
+        pods.run_until(|pods| pods.is_enabled_on(name));
         pods.end(name, cause);
     }
 }
@@ -70,29 +70,29 @@ fn a_canary_that_goes_after_its_proof_is_replaced() {
     let mut pods = Pods::new(&["a", "b", "c"]);
     pods.policy.bake_ms = 30_000;
     pods.install();
-    pods.run_until(|pods| waves(pods.operation())[0] == ["a"]);
+    pods.run_until(|pods| verified_by_wave(pods.operation())[0] == ["a"]);
 
     pods.silence("a");
-    pods.run_until(|pods| pods.enables("b"));
+    pods.run_until(|pods| pods.is_enabled_on("b"));
     pods.wait(25_000);
-    assert!(!pods.enables("c"), "the new canary bakes too");
+    assert!(!pods.is_enabled_on("c"), "the new canary bakes too");
 
-    assert_eq!(waves(pods.finish()), [["b"], ["c"]]);
+    assert_eq!(verified_by_wave(pods.run_to_end()), [["b"], ["c"]]);
     assert_eq!(pods.operation().phase, Phase::Succeeded);
 }
 
 #[test]
 fn two_nodes_that_vanish_roll_the_install_back_but_stopped_ones_do_not() {
-    for (cause, outcome) in [
-        (Departure::Crashed, (Phase::Failed, Some(Code::KONG_DOWN))),
-        (Departure::Stopped, (Phase::Succeeded, None)),
+    for (cause, phase, code) in [
+        (Departure::Crashed, Phase::Failed, Some(Code::KONG_DOWN)),
+        (Departure::Stopped, Phase::Succeeded, None),
     ] {
         let mut pods = Pods::new(&["a", "b", "c"]);
         pods.install();
         end_canaries(&mut pods, &["a", "b"], cause);
 
-        assert_eq!(error(pods.finish()), outcome);
-        assert_eq!(pods.enables("c"), cause == Departure::Stopped);
+        assert_ended(pods.run_to_end(), phase, code);
+        assert_eq!(pods.is_enabled_on("c"), cause == Departure::Stopped);
     }
 }
 
@@ -105,7 +105,7 @@ fn an_install_that_paused_for_vanished_nodes_can_be_resumed() {
     pods.run_until(is_paused);
 
     pods.intervene(Intervention::Resume);
-    assert_eq!(pods.finish().phase, Phase::Succeeded);
+    assert_eq!(pods.run_to_end().phase, Phase::Succeeded);
 }
 
 #[test]
@@ -119,11 +119,11 @@ fn the_approval_of_a_canary_that_has_gone_does_not_count_for_the_next_one() {
     let step = pods.operation().cursor;
     pods.intervene(Intervention::Promote { step });
     pods.run_until(is_paused);
-    assert!(pods.enables("b"));
-    assert!(!pods.enables("c"));
+    assert!(pods.is_enabled_on("b"));
+    assert!(!pods.is_enabled_on("c"));
 
     pods.intervene(Intervention::Promote { step });
-    assert_eq!(pods.finish().phase, Phase::Succeeded);
+    assert_eq!(pods.run_to_end().phase, Phase::Succeeded);
 }
 
 #[test]
@@ -142,12 +142,15 @@ fn an_install_whose_nodes_have_all_gone_continues_with_the_next_one() {
         pods.wait(2 * FORGET_AFTER_MS);
         assert!(pods.state.nodes.is_empty());
         assert_eq!(
-            pods.waiting.iter().map(|w| &w.reason).collect::<Vec<_>>(),
+            pods.waiting
+                .iter()
+                .map(|wait| &wait.reason)
+                .collect::<Vec<_>>(),
             [&Code::NO_NODES]
         );
 
         pods.start("c");
-        assert_eq!(waves(pods.finish()).concat(), ["c"]);
+        assert_eq!(verified_by_wave(pods.run_to_end()).concat(), ["c"]);
         assert_eq!(pods.operation().phase, Phase::Succeeded);
     }
 }
@@ -162,10 +165,10 @@ fn a_node_that_arrives_after_the_last_wave_keeps_the_plugin() {
         "b",
         EphemeralAgent {
             plugins: BTreeSet::from([pods.plugin()]),
-            ..pods.agent()
+            ..pods.new_agent()
         },
     );
-    assert!(pods.enables("b"));
+    assert!(pods.is_enabled_on("b"));
     assert!(!pods.operation().phase.has_ended());
 }
 
@@ -176,7 +179,7 @@ fn an_install_fails_when_the_nodes_that_it_names_have_gone() {
     pods.install();
     end_canaries(&mut pods, &["a"], Departure::Stopped);
 
-    assert_eq!(error(pods.finish()), (Phase::Failed, Some(Code::NO_NODES)));
+    assert_ended(pods.run_to_end(), Phase::Failed, Some(Code::NO_NODES));
 }
 
 #[test]
@@ -192,14 +195,15 @@ fn an_install_fails_when_only_an_excused_node_is_left() {
         });
         pods.end("a", Departure::Stopped);
 
-        assert_eq!(error(pods.finish()), (Phase::Failed, Some(Code::NO_NODES)));
+        assert_ended(pods.run_to_end(), Phase::Failed, Some(Code::NO_NODES));
     }
 }
 
 #[test]
 fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
-    for absence_ms in [0, FORGET_AFTER_MS] {
-        let mut pods = installed(&["a", "b"]);
+    // A node that stays away until it is forgotten loses its leftover too.
+    for (absence_ms, expected_leftovers) in [(0, 1), (FORGET_AFTER_MS, 0)] {
+        let mut pods = pods_with_plugin(&["a", "b"]);
         let agent = EphemeralAgent {
             plugins: BTreeSet::from([pods.plugin()]),
             ..pods.silence("b")
@@ -207,10 +211,10 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
         let leftovers = |pods: &Pods| pods.state.groups[&group()].leftovers.len();
         pods.remove();
 
-        assert_eq!(pods.finish().unserved(), BTreeSet::from([node("b")]));
+        assert_eq!(pods.run_to_end().unserved(), BTreeSet::from([node("b")]));
         assert!(pods.operation().is_partial());
         pods.wait(absence_ms);
-        assert_eq!(leftovers(&pods), usize::from(absence_ms == 0));
+        assert_eq!(leftovers(&pods), expected_leftovers);
 
         pods.arrive("b", agent);
         let spec = node_spec(&pods.state, &node("b"))
@@ -219,7 +223,7 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
             .unwrap();
         assert!(spec.enabled.is_none());
         assert!(spec.staged.is_empty());
-        pods.round();
+        pods.run_round();
         assert_eq!(leftovers(&pods), 0);
     }
 }
@@ -228,7 +232,10 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
 fn a_registered_node_with_a_plugin_from_an_outdated_spec_arrives_anew() {
     let mut pods = Pods::new(&["a"]);
     let agent = pods.silence("a");
-    assert_eq!(pods.decide("a", agent.clone(), false), Arrival::Known);
+    assert_eq!(
+        pods.decide_arrival("a", agent.clone(), Stream::Closed),
+        Arrival::Known
+    );
 
     pods.arrive(
         "a",
@@ -245,11 +252,12 @@ fn a_registered_node_with_a_plugin_from_an_outdated_spec_arrives_anew() {
 }
 
 #[test]
-fn what_a_former_node_of_the_name_reported_or_was_told_does_not_count() {
+fn a_new_pod_inherits_no_dispatch_or_verdict_from_a_former_pod_of_its_name() {
     let mut pods = Pods::new(&["a", "b"]);
     pods.install();
-    pods.run_until(|pods| pods.enables("a"));
-    pods.hear();
+    pods.run_until(|pods| pods.is_enabled_on("a"));
+    // The leader plans a verdict on `a`, but another pod takes the name before it is applied.
+    pods.report_all();
     let verdict = plan(&pods.state, &pods.fleet, pods.now).commands.remove(0);
 
     pods.end("a", Departure::Stopped);
@@ -257,7 +265,7 @@ fn what_a_former_node_of_the_name_reported_or_was_told_does_not_count() {
     pods.start("a");
     assert!(node_spec(&pods.state, &node("a")).plugins.is_empty());
 
-    pods.run_until(|pods| pods.enables("a"));
+    pods.run_until(|pods| pods.is_enabled_on("a"));
     assert_eq!(pods.apply(verdict), Err(Code::SUPERSEDED));
 }
 
@@ -267,14 +275,14 @@ fn a_late_goodbye_removes_no_later_start() {
     let first = pods.running[&node("a")].clone();
     pods.restart("a");
     assert_eq!(
-        pods.goodbye("a", first.clone(), Departure::Crashed),
+        pods.say_goodbye("a", first.clone(), Departure::Crashed),
         Err(Code::SUPERSEDED)
     );
 
     pods.end("a", Departure::Stopped);
     pods.start("a");
     assert_eq!(
-        pods.goodbye("a", first, Departure::Crashed),
+        pods.say_goodbye("a", first, Departure::Crashed),
         Err(Code::SUPERSEDED)
     );
     assert!(pods.state.stays(&node("a")));
@@ -284,20 +292,30 @@ fn a_late_goodbye_removes_no_later_start() {
 fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease() {
     let mut pods = Pods::new(&["a", "b"]);
     pods.add_machine("machine");
-    pods.ask(Command::SetConfigs {
+    pods.apply_as_person(Command::SetConfigs {
         group: group(),
         revision: Box::new(revision(1)),
     });
     pods.run_until(|pods| node_spec(&pods.state, &node("a")).configs.is_some());
-    let decide = |pods: &Pods, name, connected| pods.decide(name, pods.agent(), connected);
+    // Now `a` is the applier, and has a lease.
+    let connect = |pods: &Pods, name, stream| pods.decide_arrival(name, pods.new_agent(), stream);
 
     assert_eq!(
-        decide(&pods, "machine", false),
+        connect(&pods, "machine", Stream::Closed),
         Arrival::Rejected(RejectReason::Installation)
     );
-    assert!(matches!(decide(&pods, "b", true), Arrival::Clone(_)));
-    assert!(matches!(decide(&pods, "b", false), Arrival::New(_)));
-    assert!(matches!(decide(&pods, "a", false), Arrival::Early(_)));
+    assert!(matches!(
+        connect(&pods, "b", Stream::Open),
+        Arrival::Clone(_)
+    ));
+    assert!(matches!(
+        connect(&pods, "b", Stream::Closed),
+        Arrival::New(_)
+    ));
+    assert!(matches!(
+        connect(&pods, "a", Stream::Closed),
+        Arrival::Early(_)
+    ));
 
     // A new leader has heard of the applier, but has not renewed its lease yet.
     let reports = [(
@@ -314,14 +332,21 @@ fn a_name_is_taken_over_only_from_an_ephemeral_node_without_a_stream_and_a_lease
         ..Fleet::default()
     };
     pods.now = pods.now.plus_ms(LEASE_MS);
-    assert!(matches!(decide(&pods, "a", false), Arrival::Early(_)));
+    assert!(matches!(
+        connect(&pods, "a", Stream::Closed),
+        Arrival::Early(_)
+    ));
 
     pods.now = pods.now.plus_ms(LEASE_MS);
-    assert!(matches!(decide(&pods, "a", false), Arrival::New(_)));
+    assert!(matches!(
+        connect(&pods, "a", Stream::Closed),
+        Arrival::New(_)
+    ));
 }
 
-/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one goes without a word.
-fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
+/// Lets the pods with these numbers replace each other. Two run at a time, and every fourth one falls silent
+/// instead of saying goodbye.
+fn replace_pods(pods: &mut Pods, numbers: std::ops::Range<usize>) {
     for n in numbers {
         let name = format!("pod-{n:05}");
         let former = format!("pod-{:05}", n - 2);
@@ -342,7 +367,7 @@ fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
         .unwrap();
 
         pods.start(&name);
-        pods.round();
+        pods.run_round();
         pods.restart(&name);
         pods.wait(1_500);
         if n % 4 == 0 {
@@ -357,6 +382,7 @@ fn churn(pods: &mut Pods, numbers: std::ops::Range<usize>) {
 /// A group that `count` pods have passed through: at rest, during a paused install, and during a removal that still waits.
 fn after_churn(count: usize) -> Pods {
     let mut pods = Pods::new(&["pod-00000", "pod-00001"]);
+    let ttl_ms = 1 << 40;
     let purpose = TokenPurpose::Nodes {
         group: group(),
         uses: UNLIMITED_USES,
@@ -366,7 +392,7 @@ fn after_churn(count: usize) -> Pods {
         purpose,
         String::new(),
         pods.now,
-        1 << 40,
+        ttl_ms,
     );
     let change = AccessChange::Secure {
         authority: None,
@@ -374,28 +400,30 @@ fn after_churn(count: usize) -> Pods {
         token,
         required: true,
     };
-    pods.ask(Command::ChangeAccess {
+    pods.apply_as_person(Command::ChangeAccess {
         change: Box::new(change),
         reason: String::new(),
     });
-    pods.ask(Command::SetConfigs {
+    pods.apply_as_person(Command::SetConfigs {
         group: group(),
         revision: Box::new(revision(1)),
     });
     pods.add_machine("machine");
-    churn(&mut pods, 2..count / 4);
+    replace_pods(&mut pods, 2..count / 4);
 
+    // An install that pauses after its canary.
     pods.policy.pause_after = BTreeSet::from([1]);
     pods.install();
     pods.run_until(is_paused);
-    churn(&mut pods, count / 4..count / 2);
+    replace_pods(&mut pods, count / 4..count / 2);
     pods.intervene(Intervention::Promote {
         step: pods.operation().cursor,
     });
-    assert_eq!(pods.finish().phase, Phase::Succeeded);
+    assert_eq!(pods.run_to_end().phase, Phase::Succeeded);
 
+    // A removal that waits for a held node.
     let change = NodeChange::Hold { drain: false };
-    pods.ask(Command::ChangeNode {
+    pods.apply_as_person(Command::ChangeNode {
         node: node("machine"),
         change,
         reason: String::new(),
@@ -407,7 +435,7 @@ fn after_churn(count: usize) -> Pods {
             .iter()
             .any(|waiting| waiting.reason == Code::NODE_HELD)
     });
-    churn(&mut pods, count / 2..count);
+    replace_pods(&mut pods, count / 2..count);
     pods
 }
 
@@ -420,6 +448,7 @@ fn pods_that_came_and_went_leave_nothing_behind() {
     assert!(large <= 2 * small);
     assert!(many.fleet.reports.len() <= few.fleet.reports.len());
 
+    // The audit log still has every change of a person, from the first record on.
     let records: Vec<_> = many
         .state
         .audit
@@ -431,17 +460,16 @@ fn pods_that_came_and_went_leave_nothing_behind() {
         records.iter().filter(|record| record.who == PERSON).count(),
         many.changes
     );
-    assert_eq!(
-        (records[0].seq, verify(&records).unwrap()),
-        (1, Some(many.state.audit.head))
-    );
+    assert_eq!(records[0].seq, 1);
+    assert_eq!(verify(&records).unwrap(), Some(many.state.audit.head));
 
-    many.ask(Command::ChangeNode {
+    // In the end, only the running pods are known.
+    many.apply_as_person(Command::ChangeNode {
         node: node("machine"),
         change: NodeChange::Unhold,
         reason: String::new(),
     });
-    assert_eq!(many.finish().phase, Phase::Succeeded);
+    assert_eq!(many.run_to_end().phase, Phase::Succeeded);
     many.wait(FORGET_AFTER_MS + LOST_MS);
     many.fleet.prune(&many.state, many.now);
     assert!(many.state.nodes.keys().eq(many.running.keys()));
@@ -449,26 +477,25 @@ fn pods_that_came_and_went_leave_nothing_behind() {
 }
 
 #[test]
-fn only_a_pod_whose_stream_was_closed_makes_no_result_partial() {
+fn a_silent_pod_makes_the_result_partial_unless_its_supervised_agent_hung_up() {
+    // A supervised agent that hangs up has ended with its Kong. After a timeout, or without supervision, the
+    // Kong may still serve.
     for (is_supervised, closed_after_ms, is_partial) in
         [(true, 0, false), (true, 10_000, true), (false, 0, true)]
     {
-        let mut pods = installed(&["a", "b"]);
+        let mut pods = pods_with_plugin(&["a", "b"]);
         pods.silence("b");
         let report = pods.fleet.reports.get_mut(&node("b")).unwrap();
         report.build.is_supervised = is_supervised;
         report.closed_at = Some(Timestamp(report.last_seen.0 + closed_after_ms));
         pods.remove();
 
-        let operation = pods.finish();
-        let is_named = operation
+        let operation = pods.run_to_end();
+        let is_listed_as_absent = operation
             .churn
             .as_ref()
             .is_some_and(|churn| churn.absent.contains(&node("b")));
-        assert_eq!(
-            (operation.is_partial(), is_named),
-            (is_partial, !is_partial),
-            "{closed_after_ms}"
-        );
+        assert_eq!(operation.is_partial(), is_partial, "{closed_after_ms}");
+        assert_eq!(is_listed_as_absent, !is_partial, "{closed_after_ms}");
     }
 }

@@ -1,14 +1,18 @@
-//! Helpers for interventions in a running operation. Contains no tests.
+//! Lets the tests intervene in the [`World`]'s running operation, as people do. Contains no tests.
+
+use std::collections::BTreeMap;
 
 use kctl_core::rollout::runbook;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{
     Intervention, OnFailure, OperationKind, Phase, Policy, RequestKey, StepKind,
 };
-use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 
-use crate::world::World;
+use crate::world::{World, node};
+
+/// How often each kind of random action was accepted, by its name.
+pub type ActionCounts = BTreeMap<&'static str, usize>;
 
 impl World {
     /// Intervenes like the API: expands steps from the current state, then proposes the command.
@@ -52,16 +56,23 @@ impl World {
         self.intervene(Intervention::Promote { step })
     }
 
-    pub fn retry(&mut self, failed_only: bool) -> Result<(), String> {
+    /// `kctl operation retry --failed-only`.
+    pub fn retry_failed(&mut self) -> Result<(), String> {
+        self.retry(true)
+    }
+
+    pub fn retry_all(&mut self) -> Result<(), String> {
+        self.retry(false)
+    }
+
+    fn retry(&mut self, failed_only: bool) -> Result<(), String> {
         let from = self.operation().cursor;
         let steps = runbook::retry(self.operation(), failed_only);
         self.intervene(Intervention::Retry { from, steps })
     }
 
     pub fn excuse(&mut self, n: usize) -> Result<(), String> {
-        self.intervene(Intervention::Excuse {
-            node: NodeId::parse(&format!("n{n}")).unwrap(),
-        })
+        self.intervene(Intervention::Excuse { node: node(n) })
     }
 
     pub fn abort(&mut self) -> Result<(), String> {
@@ -70,59 +81,63 @@ impl World {
         self.intervene(Intervention::Abort { from, steps })
     }
 
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.random_range(0..choices.len())].clone()
+    }
+
+    /// Draws a policy. A choice that is listed twice is twice as likely.
     pub fn any_policy(&mut self) -> Policy {
-        let on_failure = [OnFailure::Rollback, OnFailure::Pause, OnFailure::Continue];
         Policy {
-            bake_ms: [0, 0, 2_000, 10_000][self.rng.random_range(0..4)],
-            progress_deadline_ms: [0, 0, 30_000][self.rng.random_range(0..3)],
-            pause_after: [vec![], vec![], vec![1], vec![1, 2]][self.rng.random_range(0..4)]
-                .iter()
-                .copied()
-                .collect(),
-            on_failure: on_failure[self.rng.random_range(0..3)],
+            bake_ms: self.pick(&[0, 0, 2_000, 10_000]),
+            progress_deadline_ms: self.pick(&[0, 0, 30_000]),
+            pause_after: self.pick(&[[].into(), [].into(), [1].into(), [1, 2].into()]),
+            on_failure: self.pick(&[OnFailure::Rollback, OnFailure::Pause, OnFailure::Continue]),
             max_failures: self.rng.random_range(0..2),
-            stop_after: [None, None, Some(StepKind::Detach), Some(StepKind::Disable)]
-                [self.rng.random_range(0..4)],
+            stop_after: self.pick(&[None, None, Some(StepKind::Detach), Some(StepKind::Disable)]),
             ..Policy::default()
         }
     }
 
-    /// Chaos with random interventions in between. Adds to `taken` how often each verb succeeded.
-    pub fn chaos_and_people(&mut self, rounds: usize, nodes: usize, taken: &mut [usize; 6]) {
+    /// Runs chaos with random interventions in between, and counts the `accepted` ones.
+    pub fn run_chaos_with_interventions(
+        &mut self,
+        rounds: usize,
+        nodes: usize,
+        accepted: &mut ActionCounts,
+    ) {
         for _ in 0..rounds {
             let n = self.rng.random_range(0..nodes);
             let failed_only = self.rng.random_bool(0.5);
-            let verb = self.rng.random_range(0..90);
-            let outcome = match verb {
-                0 => self.pause(),
-                1 => self.resume(),
-                2 => self.promote(),
-                3 => self.retry(failed_only),
-                4 if self.rng.random_bool(0.2) => self.excuse(n),
-                5 if self.rng.random_bool(0.1) => self.abort(),
+            let (verb, outcome) = match self.rng.random_range(0..90_usize) {
+                0 => ("pause", self.pause()),
+                1 => ("resume", self.resume()),
+                2 => ("promote", self.promote()),
+                3 => ("retry", self.retry(failed_only)),
+                4 if self.rng.random_bool(0.2) => ("excuse", self.excuse(n)),
+                5 if self.rng.random_bool(0.1) => ("abort", self.abort()),
                 6 if self.operation().kind != OperationKind::Remove
                     && self.rng.random_bool(0.1) =>
                 {
-                    self.lose(n);
+                    self.unload_by_hand(n);
                     continue;
                 }
                 _ => {
-                    self.chaos(1);
+                    self.run_chaos(1);
                     continue;
                 }
             };
             if outcome.is_ok() {
-                taken[verb] += 1;
+                *accepted.entry(verb).or_default() += 1;
             }
         }
     }
 
     /// Continues a paused operation, whatever it waits for.
-    pub fn let_go(&mut self) {
+    pub fn continue_if_paused(&mut self) {
         if self.phase() == Phase::Paused
             && self.promote().is_err()
             && self.resume().is_err()
-            && let Err(code) = self.retry(true)
+            && let Err(code) = self.retry_failed()
         {
             panic!(
                 "seed {}: nothing helps: {code}: {:#?}",

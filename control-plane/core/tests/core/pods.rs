@@ -1,4 +1,5 @@
-//! A group of ephemeral nodes whose agents follow their specs at once. Contains no tests.
+//! The fixture for ephemeral nodes: a group of *pods* that the test starts, restarts, silences and ends by
+//! name. Unlike those of [`World`], their agents reach their specs at once. Contains no tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,21 +15,28 @@ use kctl_core::state::model::{NodeFacts, Target};
 use kctl_core::state::operation::{
     Intervention, Operation, OperationKind, Policy, RequestKey, Step,
 };
-use kctl_core::state::{
-    CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by, invariants, presented,
-};
+use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, apply_by, invariants, presented};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{EntityReport, KongFacts, KongState, NodeStatus, PluginStatus, Stage};
+use kctl_shared::spec::{
+    EntityReport, KongFacts, KongState, NodeStatus, PluginSpec, PluginStatus, Stage,
+};
 use kctl_shared::time::Timestamp;
 
-use crate::world::{World, group};
+use crate::world::{World, group, log_stamp};
 
 pub const PERSON: &str = "alice";
 pub const FORGET_AFTER_MS: u64 = 60_000;
 const ROUND_MS: u64 = 500;
+
+/// Whether another agent is connected under the name that a pod asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stream {
+    Open,
+    Closed,
+}
 
 pub struct Pods {
     pub state: ClusterState,
@@ -51,22 +59,46 @@ pub fn node(name: &str) -> NodeId {
     NodeId::parse(name).unwrap()
 }
 
-fn kong(has_admin_api: bool) -> KongFacts {
-    let datastore = "d".into();
+fn pod_kong() -> KongFacts {
     KongFacts {
         state: KongState::Running,
         ready: true,
-        has_admin_api,
-        datastore,
+        has_admin_api: true,
+        datastore: "d".into(),
         ..KongFacts::default()
+    }
+}
+
+fn machine_kong() -> KongFacts {
+    KongFacts {
+        has_admin_api: false,
+        ..pod_kong()
+    }
+}
+
+/// The status of an agent that has done everything that `spec` asks for.
+fn fulfil(spec: PluginSpec) -> PluginStatus {
+    let stage = match (&spec.enabled, spec.staged.is_empty()) {
+        (Some(_), _) => Stage::Enabled,
+        (None, false) => Stage::Installed,
+        (None, true) => Stage::Absent,
+    };
+    PluginStatus {
+        grant: spec.grant,
+        stage,
+        loaded: spec.enabled,
+        staged: spec.staged,
+        preflighted: spec.preflight,
+        ..PluginStatus::default()
     }
 }
 
 impl Pods {
     pub fn new(names: &[&str]) -> Self {
-        let mut other = World::new(0, 1);
-        other.install("1.0.0");
-        let requested = other.operation().clone();
+        // Borrow a release and a template for operations from a `World`.
+        let mut world = World::new(0, 1);
+        world.install("1.0.0");
+        let requested = world.operation().clone();
 
         let waves = ["1", "100%"].map(str::to_owned).to_vec();
         let mut pods = Self {
@@ -84,8 +116,8 @@ impl Pods {
             index: 0,
             requested,
         };
-        pods.ask(Command::RegisterRelease {
-            release: other.state.releases[&pods.requested.release].clone(),
+        pods.apply_as_person(Command::RegisterRelease {
+            release: world.state.releases[&pods.requested.release].clone(),
         });
         names.iter().for_each(|name| pods.start(name));
         pods
@@ -93,11 +125,7 @@ impl Pods {
 
     fn apply_by(&mut self, who: &str, command: Command) -> Result<(), Code> {
         self.index += 1;
-        let at = LogStamp {
-            index: self.index,
-            offset: 0,
-            proposed_at: self.now,
-        };
+        let at = log_stamp(self.index, self.now);
         apply_by(&mut self.state, at, who, command).map_err(|rejection| rejection.code)?;
         assert_eq!(invariants::check(&self.state), []);
         Ok(())
@@ -109,7 +137,7 @@ impl Pods {
 
     /// Applies the change of a person.
     #[track_caller]
-    pub fn ask(&mut self, command: Command) {
+    pub fn apply_as_person(&mut self, command: Command) {
         self.apply_by(PERSON, command).unwrap();
         self.changes += 1;
     }
@@ -117,7 +145,7 @@ impl Pods {
     /// Registers a permanent node without an Admin API.
     pub fn add_machine(&mut self, name: &str) {
         let nonce = name.to_owned();
-        let facts = NodeFacts::reported(None, &kong(false));
+        let facts = NodeFacts::reported(None, &machine_kong());
         self.running.insert(
             node(name),
             AgentStart {
@@ -136,7 +164,7 @@ impl Pods {
     }
 
     /// The agent of a new pod without plugins.
-    pub fn agent(&self) -> EphemeralAgent {
+    pub fn new_agent(&self) -> EphemeralAgent {
         let start = AgentStart {
             nonce: nonce::ephemeral(&group(), self.index),
             boot: 1,
@@ -149,11 +177,12 @@ impl Pods {
         }
     }
 
-    /// What the leader decides when the agent connects. `connected`: the name has a stream.
-    pub fn decide(&self, name: &str, agent: EphemeralAgent, connected: bool) -> Arrival {
+    /// What the leader decides when the agent connects.
+    pub fn decide_arrival(&self, name: &str, agent: EphemeralAgent, stream: Stream) -> Arrival {
+        let connected = stream == Stream::Open;
         let node = &node(name);
         let AgentStart { nonce, boot } = &agent.start;
-        let stranger = stranger(
+        let mismatch = stranger(
             &self.state,
             node,
             nonce,
@@ -165,8 +194,8 @@ impl Pods {
         let newcomer = Newcomer {
             node,
             agent,
-            kong: &kong(true),
-            stranger,
+            kong: &pod_kong(),
+            stranger: mismatch,
             connected,
         };
         arrival(&self.state, &self.fleet, self.now, newcomer)
@@ -175,7 +204,7 @@ impl Pods {
     #[track_caller]
     pub fn arrive(&mut self, name: &str, agent: EphemeralAgent) {
         let start = agent.start.clone();
-        match self.decide(name, agent, false) {
+        match self.decide_arrival(name, agent, Stream::Closed) {
             Arrival::New(command) => self.apply(*command).unwrap(),
             other => panic!("{name} does not arrive: {other:?}"),
         }
@@ -184,7 +213,7 @@ impl Pods {
 
     #[track_caller]
     pub fn start(&mut self, name: &str) {
-        self.arrive(name, self.agent());
+        self.arrive(name, self.new_agent());
     }
 
     pub fn restart(&mut self, name: &str) {
@@ -196,7 +225,7 @@ impl Pods {
             &group(),
             &start.nonce,
             start.boot,
-            &kong(true),
+            &pod_kong(),
         );
         self.apply(command.unwrap()).unwrap();
     }
@@ -205,11 +234,17 @@ impl Pods {
     pub fn silence(&mut self, name: &str) -> EphemeralAgent {
         EphemeralAgent {
             start: self.running.remove(&node(name)).unwrap(),
-            ..self.agent()
+            ..self.new_agent()
         }
     }
 
-    pub fn goodbye(&mut self, name: &str, start: AgentStart, cause: Departure) -> Result<(), Code> {
+    /// This start of the pod's agent tells the leader that it ends, and gives up its lease.
+    pub fn say_goodbye(
+        &mut self,
+        name: &str,
+        start: AgentStart,
+        cause: Departure,
+    ) -> Result<(), Code> {
         self.apply(Command::ChangeEphemeral {
             node: node(name),
             change: EphemeralChange::Forget { start, cause },
@@ -223,7 +258,7 @@ impl Pods {
 
     pub fn end(&mut self, name: &str, cause: Departure) {
         let start = self.silence(name).start;
-        self.goodbye(name, start, cause).unwrap();
+        self.say_goodbye(name, start, cause).unwrap();
     }
 
     pub fn plugin(&self) -> PluginName {
@@ -263,7 +298,7 @@ impl Pods {
             target,
             ..self.requested.clone()
         };
-        self.ask(Command::StartOperation {
+        self.apply_as_person(Command::StartOperation {
             operation: Box::new(self.requested.clone()),
         });
     }
@@ -274,7 +309,7 @@ impl Pods {
             id: format!("request-{}", self.changes),
             body: String::new(),
         };
-        self.ask(Command::Intervene {
+        self.apply_as_person(Command::Intervene {
             operation: self.requested.id.clone(),
             request,
             reason: "because".into(),
@@ -287,7 +322,7 @@ impl Pods {
     }
 
     /// Whether the node's spec enables the plugin.
-    pub fn enables(&self, name: &str) -> bool {
+    pub fn is_enabled_on(&self, name: &str) -> bool {
         node_spec(&self.state, &node(name))
             .plugins
             .get(&self.plugin())
@@ -295,33 +330,19 @@ impl Pods {
     }
 
     /// Lets every running agent report that it follows its spec.
-    pub fn hear(&mut self) {
+    pub fn report_all(&mut self) {
         for (id, start) in &self.running {
             let spec = node_spec(&self.state, id);
-            let plugins = spec.plugins.into_iter().map(|(name, wanted)| {
-                let stage = match (&wanted.enabled, wanted.staged.is_empty()) {
-                    (Some(_), _) => Stage::Enabled,
-                    (None, false) => Stage::Installed,
-                    (None, true) => Stage::Absent,
-                };
-                let grant = wanted.grant;
-                let loaded = wanted.enabled;
-                let staged = wanted.staged;
-                let preflighted = wanted.preflight;
-                (
-                    name,
-                    PluginStatus {
-                        grant,
-                        stage,
-                        loaded,
-                        staged,
-                        preflighted,
-                        ..PluginStatus::default()
-                    },
-                )
-            });
+            let plugins = spec
+                .plugins
+                .into_iter()
+                .map(|(name, plugin)| (name, fulfil(plugin)));
             let status = NodeStatus {
-                kong: kong(self.state.is_ephemeral(id)),
+                kong: if self.state.is_ephemeral(id) {
+                    pod_kong()
+                } else {
+                    machine_kong()
+                },
                 plugins: Arc::new(plugins.collect()),
                 task: spec.task.map(|task| EntityReport {
                     scans: 2,
@@ -332,16 +353,12 @@ impl Pods {
                 ..NodeStatus::default()
             };
 
-            let last_seen = self.now;
-            let lease_until = self.now.plus_ms(LEASE_MS);
-            let boot = start.boot;
-            let empty_since = Some(self.now);
             let report = AgentReport {
                 status,
-                boot,
-                last_seen,
-                lease_until,
-                empty_since,
+                boot: start.boot,
+                last_seen: self.now,
+                lease_until: self.now.plus_ms(LEASE_MS),
+                empty_since: Some(self.now),
                 ..AgentReport::default()
             };
             self.fleet.reports.insert(id.clone(), report);
@@ -349,9 +366,9 @@ impl Pods {
     }
 
     /// Agents report, and the leader decides once.
-    pub fn round(&mut self) {
+    pub fn run_round(&mut self) {
         self.now = self.now.plus_ms(ROUND_MS);
-        self.hear();
+        self.report_all();
 
         let plan = plan(&self.state, &self.fleet, self.now);
         self.waiting = plan.report.into_values().flatten().collect();
@@ -365,16 +382,16 @@ impl Pods {
     }
 
     pub fn wait(&mut self, ms: u64) {
-        (0..ms / ROUND_MS).for_each(|_| self.round());
+        (0..ms / ROUND_MS).for_each(|_| self.run_round());
     }
 
     #[track_caller]
-    pub fn run_until(&mut self, is_there: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
         for _ in 0..1_000 {
-            if is_there(self) {
+            if condition(self) {
                 return;
             }
-            self.round();
+            self.run_round();
         }
         panic!(
             "never got there: {:?} {:#?}",
@@ -385,7 +402,7 @@ impl Pods {
 
     /// Runs until the operation has ended, and returns it.
     #[track_caller]
-    pub fn finish(&mut self) -> &Operation {
+    pub fn run_to_end(&mut self) -> &Operation {
         self.run_until(|pods| pods.operation().phase.has_ended());
         self.operation()
     }

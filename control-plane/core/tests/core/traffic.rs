@@ -1,4 +1,7 @@
-//! Waves that are watched on traffic.
+//! Tests how the waves of an install wait for traffic, and stop at harm.
+//!
+//! A model agent reports two things, which a test sets separately: its *watch* (the requests and Lua errors
+//! since it loaded the release), and the answers that go into its timeline. `verdict.rs` tests the statistics.
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
@@ -12,7 +15,8 @@ use crate::world::World;
 const NODES: usize = 4;
 const WATCHING: &str = "WATCHING_TRAFFIC";
 
-fn busy(requests: u64, watched_ms: u64) -> Watch {
+/// The watch of a plugin with configurations. It is complete at 100 requests, or at [`WATCH_MS`].
+fn watch_with(requests: u64, watched_ms: u64) -> Watch {
     Watch {
         configured: true,
         requests: Some(requests),
@@ -21,7 +25,8 @@ fn busy(requests: u64, watched_ms: u64) -> Watch {
     }
 }
 
-fn throwing(plugin: &str) -> Watch {
+/// A complete watch with three errors of `plugin`. With an empty name, Kong's log names no plugin.
+fn watch_with_errors(plugin: &str) -> Watch {
     let error = LuaError {
         plugin: plugin.into(),
         words: "boom".into(),
@@ -30,121 +35,139 @@ fn throwing(plugin: &str) -> Watch {
     };
     Watch {
         errors: vec![error],
-        ..busy(100, 0)
+        ..watch_with(100, 0)
     }
 }
 
-fn answers(successes: u64, client_errors: u64, server_errors: u64) -> Counts {
-    let requests = successes + client_errors + server_errors;
+fn successes(count: u64) -> Counts {
     Counts {
-        requests,
-        successes,
-        client_errors,
-        server_errors,
+        requests: count,
+        successes: count,
         readings: 1,
         ..Counts::default()
     }
 }
 
-/// Begins an install whose release makes the clients of every node get `with`.
-fn serving(with: Counts, policy: Policy) -> World {
+fn client_errors(count: u64) -> Counts {
+    Counts {
+        requests: count,
+        client_errors: count,
+        ..successes(0)
+    }
+}
+
+fn server_errors(count: u64) -> Counts {
+    Counts {
+        requests: count,
+        server_errors: count,
+        ..successes(0)
+    }
+}
+
+/// Begins an install whose release makes the clients of every node get `new_answers`.
+fn install_with_answers(new_answers: Counts, policy: Policy) -> World {
     let mut world = World::new(1, NODES);
     world.policy = Policy {
         traffic: TrafficCheck::Enforce,
         ..policy
     };
     for n in 0..NODES {
-        world.sees(n, busy(100, 0));
-        world.serves(n, answers(10, 0, 0), with);
+        world.set_watch(n, watch_with(100, 0));
+        world.set_answers(n, successes(10), new_answers);
     }
     world.install("1.0.0");
     world
 }
 
-/// Begins an install on nodes that all see `watch`.
-fn installing(watch: &Watch, on_failure: OnFailure) -> World {
+/// Begins an install on nodes that all report `watch`.
+fn install_with_watch(watch: &Watch, on_failure: OnFailure) -> World {
     let mut world = World::new(1, NODES);
     world.policy = Policy {
         traffic: TrafficCheck::Enforce,
         on_failure,
         ..Policy::default()
     };
-    (0..NODES).for_each(|n| world.sees(n, watch.clone()));
-    (0..NODES).for_each(|n| world.serves(n, Counts::default(), Counts::default()));
+    for n in 0..NODES {
+        world.set_watch(n, watch.clone());
+    }
+    for n in 0..NODES {
+        world.set_answers(n, Counts::default(), Counts::default());
+    }
     world.install("1.0.0");
     world
 }
 
 /// Runs until the second wave is watched; returns the node of the first.
 fn pass_first_wave(world: &mut World) -> usize {
-    world.run_until("the first watch", |w| w.waits_for(WATCHING));
+    world.run_until("the first watch", |world| world.is_waiting_for(WATCHING));
     world.run(10);
-    let reached: Vec<_> = (0..NODES).filter(|n| world.has(*n)).collect();
-    assert_eq!(reached.len(), 1);
+    let loaded_nodes: Vec<_> = (0..NODES).filter(|n| world.has_loaded(*n)).collect();
+    assert_eq!(loaded_nodes.len(), 1);
 
     let cursor = world.operation().cursor;
-    world.sees(reached[0], busy(100, 0));
-    world.run_until("the second watch", |w| {
-        w.operation().cursor > cursor && w.waits_for(WATCHING)
+    world.set_watch(loaded_nodes[0], watch_with(100, 0));
+    world.run_until("the second watch", |world| {
+        world.operation().cursor > cursor && world.is_waiting_for(WATCHING)
     });
-    reached[0]
+    loaded_nodes[0]
 }
 
 #[test]
-fn a_complete_or_needless_watch_holds_nothing_up() {
-    for (watch, checked) in [
-        (busy(100, 0), "400 requests, no errors"),
-        (busy(1, WATCH_MS), "4 requests, no errors"),
+fn a_complete_or_needless_watch_delays_no_wave() {
+    for (watch, expected_summary) in [
+        (watch_with(100, 0), "400 requests, no errors"),
+        (watch_with(1, WATCH_MS), "4 requests, no errors"),
         (
             Watch {
                 watched_ms: None,
-                ..busy(0, 0)
+                ..watch_with(0, 0)
             },
             "no traffic seen",
         ),
         (
             Watch {
                 configured: false,
-                ..busy(5, 0)
+                ..watch_with(5, 0)
             },
             "no traffic seen (the plugin has no configurations)",
         ),
         (
-            throwing(""),
+            watch_with_errors(""),
             "400 requests, no errors; 12 timer errors that Kong's log assigns to no plugin, such as boom",
         ),
     ] {
-        let mut world = installing(&watch, OnFailure::Rollback);
-        world.run_until("the end", |w| {
-            w.waits_for(WATCHING) || w.phase().has_ended()
+        let mut world = install_with_watch(&watch, OnFailure::Rollback);
+        world.run_until("the end", |world| {
+            world.is_waiting_for(WATCHING) || world.phase().has_ended()
         });
-        assert_eq!(
-            (world.phase(), summary::extract_latest(world.operation())),
-            (Phase::Succeeded, checked)
-        );
+        assert_eq!(world.phase(), Phase::Succeeded);
+        assert_eq!(summary::extract_latest(world.operation()), expected_summary);
     }
 }
 
 #[test]
 fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
     for (state, is_watched) in [(KongState::Running, false), (KongState::Down, true)] {
-        let mut world = installing(
+        let mut world = install_with_watch(
             &Watch {
                 configured: false,
-                ..busy(5, 0)
+                ..watch_with(5, 0)
             },
             OnFailure::Rollback,
         );
-        world.heal();
+        world.finish();
 
+        // Only the last node has an Admin API.
         let proxy = KongFacts {
             state: KongState::Running,
             ready: true,
             version: "3.9.1".into(),
             ..KongFacts::default()
         };
-        (0..NODES - 1).for_each(|n| world.reports_kong(n, proxy.clone()));
-        world.reports_kong(
+        for n in 0..NODES - 1 {
+            world.set_kong_facts(n, proxy.clone());
+        }
+        world.set_kong_facts(
             NODES - 1,
             KongFacts {
                 state,
@@ -155,27 +178,27 @@ fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
         world.run(10);
         world.install("2.0.0");
 
-        world.run_until("the end", |w| {
-            w.waits_for(WATCHING) || w.phase().has_ended()
+        world.run_until("the end", |world| {
+            world.is_waiting_for(WATCHING) || world.phase().has_ended()
         });
-        assert_eq!(world.waits_for(WATCHING), is_watched, "{state:?}");
+        assert_eq!(world.is_waiting_for(WATCHING), is_watched, "{state:?}");
     }
 }
 
 #[test]
 fn an_error_on_any_one_node_rolls_all_back() {
     for n in 0..NODES {
-        let mut world = installing(&busy(100, 0), OnFailure::Rollback);
-        world.sees(n, throwing("golden"));
-        world.heal();
-        let error = world.operation().error.clone().unwrap();
+        let mut world = install_with_watch(&watch_with(100, 0), OnFailure::Rollback);
+        world.set_watch(n, watch_with_errors("golden"));
+        world.finish();
+        let error = world.error();
         assert_eq!(error.code, Code::PLUGIN_THROWS);
         assert!(
             error.message.starts_with(&format!("n{n}: golden")),
             "{error}"
         );
         assert!(error.message.ends_with("throws errors: boom"), "{error}");
-        world.assert_gone();
+        world.assert_plugin_gone();
     }
 }
 
@@ -185,10 +208,10 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
         (OnFailure::Rollback, Phase::RollingBack),
         (OnFailure::Pause, Phase::Paused),
     ] {
-        let mut world = installing(&busy(99, 0), on_failure);
+        let mut world = install_with_watch(&watch_with(99, 0), on_failure);
         let canary = pass_first_wave(&mut world);
-        world.sees(canary, throwing("golden"));
-        world.run_until("the stop", |w| w.phase() != Phase::Progressing);
+        world.set_watch(canary, watch_with_errors("golden"));
+        world.run_until("the stop", |world| world.phase() != Phase::Progressing);
         assert_eq!(world.phase(), phase);
     }
 }
@@ -200,11 +223,11 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
         traffic: TrafficCheck::Enforce,
         ..Policy::default()
     };
-    world.sees(0, busy(5, 0));
+    world.set_watch(0, watch_with(5, 0));
     world.install("1.0.0");
-    world.run_until("the watch", |w| w.waits_for(WATCHING));
+    world.run_until("the watch", |world| world.is_waiting_for(WATCHING));
     world.freeze(0);
-    world.run_until("the end", |w| w.phase().has_ended());
+    world.run_until("the end", |world| world.phase().has_ended());
     assert_eq!(
         summary::extract_latest(world.operation()),
         "not checked on n0 (no report from the agent)"
@@ -215,49 +238,49 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
 fn harm_stops_at_the_first_node_unless_it_is_accepted() {
     let slow = Counts {
         in_flight: 50,
-        ..answers(10, 0, 0)
+        ..successes(10)
     };
-    for (with, code, accepted) in [
-        (answers(0, 0, 10), Code::ERRORS_ROSE, None),
+    for (new_answers, code, accepted) in [
+        (server_errors(10), Code::ERRORS_ROSE, None),
         (
             Counts {
                 crashes: 1,
-                ..answers(8, 0, 0)
+                ..successes(8)
             },
             Code::WORKERS_CRASH,
             None,
         ),
         (
-            answers(0, 10, 0),
+            client_errors(10),
             Code::REJECTIONS_ROSE,
             Some(Accepted::Rejections),
         ),
         (slow, Code::REQUESTS_SLOW, Some(Accepted::Slower)),
     ] {
+        // Accepting the other kinds of harm does not help.
         let others = [Accepted::Rejections, Accepted::Slower]
             .into_iter()
             .filter(|rise| Some(*rise) != accepted);
-        let mut world = serving(
-            with,
+        let mut world = install_with_answers(
+            new_answers,
             Policy {
                 accept: others.collect(),
                 ..Policy::default()
             },
         );
-        world.heal();
-        let error = world.operation().error.clone().unwrap();
+        world.finish();
+        let error = world.error();
+        assert_eq!(error.code, code, "{error}");
         assert_eq!(
-            (
-                &error.code,
-                world.operation().touched(&[StepKind::Enable]).len()
-            ),
-            (&code, 1),
+            world.operation().touched(&[StepKind::Enable]).len(),
+            1,
             "{error}"
         );
         assert!(error.message.contains(" before"), "{error}");
         assert!(error.message.contains(" on other nodes"), "{error}");
-        world.assert_gone();
+        world.assert_plugin_gone();
 
+        // The message suggests the option, and with that the same release passes.
         let Some(accepted) = accepted else { continue };
         assert!(
             error
@@ -265,71 +288,77 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
                 .ends_with(&format!("--accept {}", accepted.as_str())),
             "{error}"
         );
-        let mut world = serving(
-            with,
+        let mut world = install_with_answers(
+            new_answers,
             Policy {
                 accept: [accepted].into(),
                 ..Policy::default()
             },
         );
-        world.heal();
+        world.finish();
         assert_eq!(world.phase(), Phase::Succeeded);
     }
 }
 
 #[test]
-fn a_watch_in_doubt_outlasts_a_peer_that_stopped_reporting() {
+fn suspected_harm_extends_the_watch_until_a_silent_peer_drops_out() {
     let mut world = World::new(1, NODES);
     world.policy = Policy {
         traffic: TrafficCheck::Enforce,
         ..Policy::default()
     };
     for n in 0..NODES {
-        world.sees(n, busy(5, 0));
-        world.serves(n, answers(10, 0, 0), answers(10, 0, 0));
+        world.set_watch(n, watch_with(5, 0));
+        world.set_answers(n, successes(10), successes(10));
     }
     world.install("1.0.0");
-    world.run_until("the watch", |w| w.waits_for(WATCHING));
+    world.run_until("the watch", |world| world.is_waiting_for(WATCHING));
     world.run(28);
 
-    let canary = (0..NODES).find(|n| world.has(*n)).unwrap();
+    // Seven seconds into the watch, a peer falls silent, and the canary begins to fail.
+    let canary = (0..NODES).find(|n| world.has_loaded(*n)).unwrap();
     world.freeze((canary + 1) % NODES);
-    world.serves(canary, answers(10, 0, 0), answers(0, 0, 10));
+    world.set_answers(canary, successes(10), server_errors(10));
     world.run(12);
-    world.sees(canary, busy(100, WATCH_MS));
+    // The canary's watch is complete, but its errors cannot be compared with that peer yet.
+    world.set_watch(canary, watch_with(100, WATCH_MS));
 
     let cursor = world.operation().cursor;
-    world.run_until("the end of the watch", |w| w.operation().cursor > cursor);
+    world.run_until("the end of the watch", |world| {
+        world.operation().cursor > cursor
+    });
     assert_eq!(world.phase(), Phase::RollingBack);
 }
 
 #[test]
 fn a_retry_compares_with_the_time_before_the_release() {
-    let mut world = serving(
-        answers(0, 0, 10),
+    let mut world = install_with_answers(
+        server_errors(10),
         Policy {
             on_failure: OnFailure::Pause,
             ..Policy::default()
         },
     );
-    world.run_until("the pause", |w| w.phase() == Phase::Paused);
+    world.run_until("the pause", |world| world.phase() == Phase::Paused);
     world.run(200);
-    world.retry(true).unwrap();
-    world.run_until("the next stop", |w| w.phase() != Phase::Progressing);
+    world.retry_failed().unwrap();
+    world.run_until("the next stop", |world| world.phase() != Phase::Progressing);
     assert_eq!(world.phase(), Phase::Paused);
     assert_eq!(world.operation().touched(&[StepKind::Enable]).len(), 1);
 }
 
 #[test]
 fn the_summary_names_what_was_not_measured() {
-    let blind = Counts {
+    let unmeasured = Counts {
         requests: 10,
         ..Counts::default()
     };
-    let mut world = serving(blind, Policy::default());
-    world.serves(0, blind, blind);
-    (1..NODES).for_each(|n| world.serves(n, answers(10, 0, 0), answers(10, 0, 0)));
-    world.heal();
+    let mut world = install_with_answers(unmeasured, Policy::default());
+    world.set_answers(0, unmeasured, unmeasured);
+    for n in 1..NODES {
+        world.set_answers(n, successes(10), successes(10));
+    }
+    world.finish();
     assert_eq!(
         summary::extract_latest(world.operation()),
         "400 requests, no errors; status codes not measured on n0 (no readable access log); \

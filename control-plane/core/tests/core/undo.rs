@@ -1,76 +1,77 @@
-//! Undo, history, pins and downgrades.
+//! Tests the undo of a removal, the history that it is based on, and the checks on pins and downgrades.
 
 use kctl_core::state::history::KEPT_REVISIONS;
 use kctl_core::state::operation::{OperationKind, Phase};
 
+use crate::people::ActionCounts;
 use crate::world::World;
 
-fn removed(seed: u64) -> World {
+/// A world from which the plugin was removed, together with its two entities.
+fn world_after_removal(seed: u64) -> World {
     let mut world = World::new(seed, 3 + (seed % 4) as usize);
     world.install("1.0.0");
-    world.heal();
-    world.configure();
-    world.configure();
+    world.finish();
+    world.create_entity();
+    world.create_entity();
     world.remove();
-    world.heal();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded, "seed {seed}");
-    world.assert_gone();
+    world.assert_plugin_gone();
     world
 }
 
 #[test]
 fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
-    let mut ended = std::collections::BTreeMap::<&str, usize>::new();
+    let mut final_phases = std::collections::BTreeMap::<&str, usize>::new();
     for seed in 0..60 {
-        let mut world = removed(seed);
+        let mut world = world_after_removal(seed);
         assert_eq!(world.state.saved_entities().len(), 1);
         world.undo();
-        let mut taken = [0; 6];
-        world.chaos_and_people(150, 3, &mut taken);
-        world.heal();
-        *ended.entry(world.phase().as_str()).or_default() += 1;
+        world.run_chaos_with_interventions(150, 3, &mut ActionCounts::new());
+        world.finish();
+        *final_phases.entry(world.phase().as_str()).or_default() += 1;
         match world.phase() {
             Phase::Succeeded => {
                 world.assert_converged("1.0.0");
-                world.assert_attached();
+                world.assert_entities_restored();
                 assert_eq!(world.history().len(), 3);
                 assert!(
-                    world.history().iter().all(|r| r.entities.is_empty()),
+                    world
+                        .history()
+                        .iter()
+                        .all(|revision| revision.entities.is_empty()),
                     "no entities are left to re-create"
                 );
             }
             // Aborted, or a node failed, before anything was re-created: the undo can be tried again.
             _ => {
-                world.assert_gone();
+                world.assert_plugin_gone();
                 assert_eq!(world.history().last().unwrap().entities.len(), 2);
             }
         }
     }
-    assert!(ended["Succeeded"] > 20, "{ended:?}");
+    assert!(final_phases["Succeeded"] > 20, "{final_phases:?}");
 }
 
 #[test]
 fn an_undo_cannot_be_aborted_once_it_re_creates_entities() {
-    let mut world = removed(3);
+    let mut world = world_after_removal(3);
     world.undo();
-    for _ in 0..2_000 {
-        if world.operation().has_begun_to_attach() {
-            break;
-        }
-        world.run(1);
-    }
+    world.run_until("attaching", |world| world.operation().has_begun_to_attach());
     assert_eq!(world.abort().unwrap_err(), "ATTACHING");
+
+    // A node that joins now gets the plugin too.
     world.join();
-    world.heal();
+    world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
-    world.assert_attached();
-    world.assert_everywhere("1.0.0");
+    world.assert_entities_restored();
+    world.assert_running_everywhere("1.0.0");
 }
 
 #[test]
 fn an_undo_with_other_entities_than_the_removal_deleted_is_rejected() {
-    let mut world = removed(4);
-    assert_eq!(world.undo_of_others(), "SUPERSEDED");
+    let mut world = world_after_removal(4);
+    assert_eq!(world.try_undo_with_wrong_entities(), "SUPERSEDED");
 }
 
 #[test]
@@ -78,19 +79,24 @@ fn history_is_numbered_and_bounded_and_outlives_the_plugin() {
     let mut world = World::new(1, 2);
     for n in 0..KEPT_REVISIONS + 3 {
         world.install(&format!("1.0.{n}"));
-        world.heal();
+        world.finish();
     }
     world.remove();
-    world.heal();
+    world.finish();
+
+    // With the removal, there were four revisions too many.
     let history = world.history();
     assert_eq!(history.len(), KEPT_REVISIONS);
-    let numbers: Vec<_> = history.iter().map(|r| r.number as usize).collect();
+    let numbers: Vec<_> = history
+        .iter()
+        .map(|revision| revision.number as usize)
+        .collect();
     assert_eq!(numbers, (5..=KEPT_REVISIONS + 4).collect::<Vec<_>>());
     assert_eq!(history.last().unwrap().kind, OperationKind::Remove);
 }
 
 #[test]
-fn pins_and_downgrades_are_checked() {
+fn only_an_installed_plugin_without_a_running_operation_can_be_pinned() {
     let mut world = World::new(2, 3);
     assert_eq!(
         world.pin(Some("1.0.0")).unwrap_err(),
@@ -101,19 +107,33 @@ fn pins_and_downgrades_are_checked() {
         world.pin(Some("1.0.0")).unwrap_err(),
         "PLUGIN_NOT_INSTALLED"
     );
-    world.heal();
-    let refused = |world: &mut World, version, lower| {
-        world.refused_install(version, lower).unwrap_or_default()
-    };
-    assert_eq!(refused(&mut world, "0.9.0", false), "DOWNGRADE");
-    assert_eq!(refused(&mut world, "1.0.0-rc.1", false), "DOWNGRADE");
-    assert_eq!(refused(&mut world, "0.9.0", true), "");
-    assert_eq!(refused(&mut world, "1.0.0-1", false), "");
-    world.pin(Some("1.0.0")).unwrap();
-    assert_eq!(refused(&mut world, "2.0.0", false), "PLUGIN_PINNED");
-    assert_eq!(refused(&mut world, "0.9.0", true), "PLUGIN_PINNED");
-    world.pin(None).unwrap();
-    assert_eq!(refused(&mut world, "2.0.0", false), "");
+    world.finish();
     world.remove();
     assert_eq!(world.pin(None).unwrap_err(), "PLUGIN_BUSY");
+}
+
+#[test]
+fn a_lower_version_needs_allow_downgrade() {
+    let mut world = World::new(2, 3);
+    world.install("1.0.0");
+    world.finish();
+
+    assert_eq!(world.install_rejection("0.9.0").unwrap(), "DOWNGRADE");
+    assert_eq!(world.install_rejection("1.0.0-rc.1").unwrap(), "DOWNGRADE");
+    assert_eq!(world.downgrade_rejection("0.9.0"), None);
+    assert_eq!(world.install_rejection("1.0.0-1"), None);
+}
+
+#[test]
+fn a_pinned_plugin_keeps_its_version_until_it_is_unpinned() {
+    let mut world = World::new(2, 3);
+    world.install("1.0.0");
+    world.finish();
+
+    world.pin(Some("1.0.0")).unwrap();
+    assert_eq!(world.install_rejection("2.0.0").unwrap(), "PLUGIN_PINNED");
+    assert_eq!(world.downgrade_rejection("0.9.0").unwrap(), "PLUGIN_PINNED");
+
+    world.pin(None).unwrap();
+    assert_eq!(world.install_rejection("2.0.0"), None);
 }

@@ -1,22 +1,35 @@
-//! How often the verdict on traffic is wrong, in seeded rollouts on three nodes. `docs/traffic.md` has these figures.
+//! Measures how often the verdict on traffic is wrong, in seeded rollouts on three nodes.
+//! `docs/traffic.md` quotes these figures.
 //!
-//! A rollout is watched as the leader does it: the first node, then the others one after the other.
+//! A [`Scenario`] describes the traffic. A [`Rollout`] draws the nodes' timelines from it, and reloads
+//! node 0 as the first wave, then nodes 1 and 2 as the second. The leader's own rules choose the peers,
+//! judge the nodes, and end each watch.
+
+use std::ops::Range;
 
 use kctl_core::rollout::traffic::verdict::{Certainty, Change, Finding, Harm, judge};
+use kctl_core::rollout::traffic::watch::{PeerCandidates, WatchLength, WatchProgress};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, SLICE_MS, Slice, Timeline};
-use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
+use kctl_shared::traffic::WATCH_MS;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const HEALTHY_ROLLOUTS: u64 = 10_000;
 const HARMFUL_ROLLOUTS: u64 = 500;
-/// The time before the first reload, and that of a reload with its proof.
-const PAST_MS: u64 = 30_000;
+const NODES: usize = 3;
+const CANARY: usize = 0;
+const SECOND_WAVE: [usize; 2] = [1, 2];
+/// The time before the first reload.
+const BASELINE_MS: u64 = 30_000;
+/// How long a reload takes, with its proof.
 const RELOAD_MS: u64 = 2_500;
-const LATER_WAVE_MS: u64 = 1_500;
+/// What cold caches add to the latency.
+const COLD_CACHE_LATENCY_MS: f64 = 300.0;
+/// Above this mean, a normal distribution stands in for Poisson's.
+const MAX_EXACT_POISSON_MEAN: f64 = 30.0;
 
-/// What requests get: the shares of 4xx and 5xx, and their time.
+/// What requests get: the shares of 4xx and 5xx, and their latency.
 #[derive(Clone, Copy, Debug, Default)]
 struct Service {
     client_errors: f64,
@@ -25,6 +38,7 @@ struct Service {
 }
 
 impl Service {
+    /// Adds the errors and latency of an independent cause.
     fn plus(self, more: Self) -> Self {
         Self {
             client_errors: self.client_errors + (1.0 - self.client_errors) * more.client_errors,
@@ -34,56 +48,93 @@ impl Service {
     }
 }
 
+fn with_5xx(share: f64) -> Service {
+    Service {
+        server_errors: share,
+        ..Service::default()
+    }
+}
+
+fn with_4xx(share: f64) -> Service {
+    Service {
+        client_errors: share,
+        ..Service::default()
+    }
+}
+
+fn with_latency(ms: f64) -> Service {
+    Service {
+        ms,
+        ..Service::default()
+    }
+}
+
+fn pick<T: Copy>(rng: &mut SmallRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}
+
+/// Draws a count from the Poisson distribution.
+fn poisson(rng: &mut SmallRng, mean: f64) -> u64 {
+    if mean > MAX_EXACT_POISSON_MEAN {
+        // The sum of 12 uniform numbers is about normal, with mean 6 and variance 1.
+        let normal = (0..12).map(|_| rng.random::<f64>()).sum::<f64>() - 6.0;
+        return (mean + normal * mean.sqrt()).round() as u64;
+    }
+    // Count how many exponentially distributed gaps fit into the mean.
+    let mut remainder = mean;
+    let mut count = 0;
+    loop {
+        remainder += rng.random::<f64>().ln();
+        if remainder < 0.0 {
+            return count;
+        }
+        count += 1;
+    }
+}
+
 #[derive(Debug, Default)]
 struct Scenario {
-    /// Requests a second.
-    rates: [f64; 3],
+    /// Requests a second on each node.
+    rates: [f64; NODES],
     usual: Service,
     websockets: u64,
     /// What the release adds.
     release: Service,
-    /// For how many milliseconds after a reload requests take 300 ms more, and for how many new workers answer nothing.
+    /// For how long after a reload the caches are cold.
     cold_ms: u64,
+    /// For how long after a reload the new workers keep the agent waiting.
     start_ms: u64,
     /// What an upstream or a wave of bots adds on all nodes, and when.
-    trouble: (Service, std::ops::Range<u64>),
+    trouble: (Service, Range<u64>),
 }
 
 impl Scenario {
+    /// Draws a scenario with a harmless release. Three in four have trouble from another cause.
     fn healthy(rng: &mut SmallRng) -> Self {
-        let mut pick = |choices: &[f64]| choices[rng.random_range(0..choices.len())];
-        let mut rates = [pick(&[2.0, 5.0, 20.0, 20.0, 100.0, 1_000.0]); 3];
-        rates[pick(&[0.0, 1.0, 2.0]) as usize] *= pick(&[1.0, 1.0, 10.0]);
-        let usual = Service {
-            client_errors: pick(&[0.0, 0.02, 0.33]),
-            server_errors: pick(&[0.0, 0.001, 0.02]),
-            ms: pick(&[2.0, 20.0, 200.0]),
-        };
-        let trouble = match pick(&[0.0, 1.0, 2.0, 3.0]) as u8 {
-            0 => Service::default(),
-            1 => Service {
-                server_errors: pick(&[0.1, 0.5, 1.0]),
-                ..Service::default()
-            },
-            2 => Service {
-                ms: pick(&[300.0, 1_000.0, 3_000.0]),
-                ..Service::default()
-            },
-            _ => Service {
-                client_errors: pick(&[0.2, 0.6]),
-                ..Service::default()
-            },
-        };
-        let websockets = pick(&[0.0, 50.0]);
-        let cold_ms = pick(&[0.0, 1_000.0, 3_000.0]);
-        let start_ms = pick(&[0.0, 500.0]);
+        let mut rates = [pick(rng, &[2.0, 5.0, 20.0, 20.0, 100.0, 1_000.0]); NODES];
+        // Sometimes one node has ten times the traffic of the others.
+        let imbalance = pick(rng, &[1.0, 1.0, 10.0]);
+        rates[pick(rng, &[0, 1, 2])] *= imbalance;
 
-        let earliest = pick(&[0.0, PAST_MS as f64 - 3_000.0]) as u64;
-        let begins = rng.random_range(earliest..PAST_MS + 15_000);
-        let trouble = (trouble, begins..begins + rng.random_range(1_000..30_000));
-        let websockets = websockets as u64;
-        let cold_ms = cold_ms as u64;
-        let start_ms = start_ms as u64;
+        let usual = Service {
+            client_errors: pick(rng, &[0.0, 0.02, 0.33]),
+            server_errors: pick(rng, &[0.0, 0.001, 0.02]),
+            ms: pick(rng, &[2.0, 20.0, 200.0]),
+        };
+        let trouble = match pick(rng, &[0, 1, 2, 3]) {
+            0 => Service::default(),
+            1 => with_5xx(pick(rng, &[0.1, 0.5, 1.0])),
+            2 => with_latency(pick(rng, &[300.0, 1_000.0, 3_000.0])),
+            _ => with_4xx(pick(rng, &[0.2, 0.6])),
+        };
+        let websockets = pick(rng, &[0, 50]);
+        let cold_ms = pick(rng, &[0, 1_000, 3_000]);
+        let start_ms = pick(rng, &[0, 500]);
+
+        // In at least half of the scenarios, the trouble begins around the rollout.
+        let earliest = pick(rng, &[0, BASELINE_MS - 3_000]);
+        let start = rng.random_range(earliest..BASELINE_MS + 15_000);
+        let trouble = (trouble, start..start + rng.random_range(1_000..30_000));
         Self {
             rates,
             usual,
@@ -94,14 +145,30 @@ impl Scenario {
             trouble,
         }
     }
+
+    /// What requests get at `now` on a node that has run the release for `release_age_ms`, if at all.
+    fn service_at(&self, now: u64, release_age_ms: Option<u64>) -> Service {
+        let mut service = self.usual;
+        let (trouble, trouble_time) = &self.trouble;
+        if trouble_time.contains(&now) {
+            service = service.plus(*trouble);
+        }
+        if let Some(age_ms) = release_age_ms {
+            service = service.plus(self.release);
+            if age_ms <= self.cold_ms {
+                service = service.plus(with_latency(COLD_CACHE_LATENCY_MS));
+            }
+        }
+        service
+    }
 }
 
 struct Rollout {
     scenario: Scenario,
     rng: SmallRng,
     now: u64,
-    timelines: [Timeline; 3],
-    reloaded: [Option<u64>; 3],
+    timelines: [Timeline; NODES],
+    reloaded_at: [Option<u64>; NODES],
 }
 
 impl Rollout {
@@ -111,85 +178,57 @@ impl Rollout {
             rng,
             now: 0,
             timelines: Default::default(),
-            reloaded: [None; 3],
+            reloaded_at: [None; NODES],
         }
     }
 
-    fn poisson(&mut self, mean: f64) -> u64 {
-        if mean > 30.0 {
-            let normal = (0..12).map(|_| self.rng.random::<f64>()).sum::<f64>() - 6.0;
-            return (mean + normal * mean.sqrt()).round() as u64;
-        }
-        let mut left = mean;
-        (0..)
-            .find(|_| {
-                left += self.rng.random::<f64>().ln();
-                left < 0.0
-            })
-            .unwrap()
-    }
-
+    /// Lets the time of one slice pass.
     fn tick(&mut self) {
         self.now += SLICE_MS;
-        for node in 0..3 {
-            let Scenario {
-                rates,
-                mut usual,
-                websockets,
-                release,
-                cold_ms,
-                start_ms,
-                ref trouble,
-            } = self.scenario;
-            let age = self.reloaded[node].map(|at| self.now - at);
-            let cold = Service {
-                ms: 300.0,
-                ..Service::default()
-            };
-            let added = [
-                (trouble.1.contains(&self.now), trouble.0),
-                (age.is_some(), release),
-                (age.is_some_and(|age| age <= cold_ms), cold),
-            ];
-            added
-                .into_iter()
-                .filter(|(applies, _)| *applies)
-                .for_each(|(_, more)| usual = usual.plus(more));
+        for node in 0..NODES {
+            let slice = self.draw_slice(node);
+            self.timelines[node].push(slice, Timestamp(self.now));
+        }
+    }
 
-            // Requests come in bursts.
-            let rate = rates[node] * self.rng.random_range(0.5..1.5) / 1000.0;
-            let mut some = |share: f64| self.poisson(rate * SLICE_MS as f64 * share);
-            let passed = 1.0 - usual.server_errors;
-            let server_errors = some(usual.server_errors);
-            let client_errors = some(passed * usual.client_errors);
-            let successes = some(passed * (1.0 - usual.client_errors));
-            let in_flight = self.poisson(rate * usual.ms) + websockets;
-            let is_starting = age.is_some_and(|age| age <= start_ms);
-            let counts = Counts {
+    fn draw_slice(&mut self, node: usize) -> Slice {
+        let scenario = &self.scenario;
+        let rng = &mut self.rng;
+        let release_age_ms = self.reloaded_at[node].map(|at| self.now - at);
+        let service = scenario.service_at(self.now, release_age_ms);
+
+        // Requests come in bursts.
+        let requests_per_ms = scenario.rates[node] * rng.random_range(0.5..1.5) / 1000.0;
+        let mut draw_answers = |share: f64| poisson(rng, requests_per_ms * SLICE_MS as f64 * share);
+        let share_without_5xx = 1.0 - service.server_errors;
+        let server_errors = draw_answers(service.server_errors);
+        let client_errors = draw_answers(share_without_5xx * service.client_errors);
+        let successes = draw_answers(share_without_5xx * (1.0 - service.client_errors));
+
+        let in_flight = poisson(rng, requests_per_ms * service.ms) + scenario.websockets;
+        let is_starting = release_age_ms.is_some_and(|age_ms| age_ms <= scenario.start_ms);
+        let waited_ms = if is_starting {
+            SLICE_MS
+        } else {
+            rng.random_range(1..20)
+        };
+
+        Slice {
+            counts: Counts {
                 requests: successes + client_errors + server_errors,
                 successes,
                 client_errors,
                 server_errors,
                 readings: 1,
                 in_flight,
-                waited_ms: if is_starting {
-                    SLICE_MS
-                } else {
-                    self.rng.random_range(1..20)
-                },
+                waited_ms,
                 ..Counts::default()
-            };
-
-            let is_reload = age == Some(SLICE_MS);
-            let has_old_workers = age.is_some() && websockets > 0;
-            let slice = Slice {
-                counts,
-                least_in_flight: Some(in_flight),
-                memory: 0,
-                is_reload,
-                has_old_workers,
-            };
-            self.timelines[node].push(slice, Timestamp(self.now));
+            },
+            least_in_flight: Some(in_flight),
+            memory: 0,
+            is_reload: release_age_ms == Some(SLICE_MS),
+            // Websockets keep the old workers alive.
+            has_old_workers: release_age_ms.is_some() && scenario.websockets > 0,
         }
     }
 
@@ -198,65 +237,75 @@ impl Rollout {
     }
 
     fn findings(&self, node: usize) -> Vec<Finding> {
-        let Some(at) = self.reloaded[node].map(Timestamp) else {
+        let Some(at) = self.reloaded_at[node].map(Timestamp) else {
             return Vec::new();
         };
-        let mut others: Vec<_> = (0..3)
-            .filter(|other| self.reloaded[*other].is_none())
-            .collect();
-        match (others.is_empty(), node) {
-            (true, 0) => return Vec::new(),
-            (true, _) => others.push(0),
-            (false, _) => {}
+        let candidates = PeerCandidates {
+            unchanged: (0..NODES)
+                .filter(|peer| self.reloaded_at[*peer].is_none())
+                .map(|peer| self.history(peer))
+                .collect(),
+            of_earlier_waves: vec![self.history(CANARY)],
+        };
+        let has_second_wave_begun = self.reloaded_at[SECOND_WAVE[0]].is_some();
+        let is_in_current_wave = node != CANARY || !has_second_wave_begun;
+        let peers = candidates.choose(is_in_current_wave);
+        // Without peers, the leader fails no node of a passed wave for a rise.
+        if peers.is_empty() {
+            return Vec::new();
         }
-        let others: Vec<_> = others
-            .into_iter()
-            .map(|other| self.history(other))
-            .collect();
         judge(Change {
             node: self.history(node),
             at,
             from: at,
-            peers: &others,
+            peers,
         })
     }
 
-    /// Runs until `is_over`, or until a node fails.
-    fn until(&mut self, is_over: impl Fn(&Self) -> bool) -> Result<(), Finding> {
+    /// Runs until `is_over`. Returns the first clear finding as an error.
+    fn run_until(&mut self, is_over: impl Fn(&Self) -> bool) -> Result<(), Finding> {
         while !is_over(self) {
             self.tick();
-            let mut findings = (0..3).flat_map(|node| self.findings(node));
-            findings
-                .find(|finding| finding.certainty == Certainty::Clear)
-                .map_or(Ok(()), Err)?;
+            if let Some(finding) = (0..NODES)
+                .flat_map(|node| self.findings(node))
+                .find(Finding::is_clear)
+            {
+                return Err(finding);
+            }
         }
         Ok(())
     }
 
-    fn is_watched(&self, node: usize, limit_ms: u64) -> bool {
-        let at = self.reloaded[node].unwrap() + SLICE_MS;
-        let is_enough = self.now >= at + limit_ms
-            || self.history(node).since(Timestamp(at)).requests >= WATCH_REQUESTS;
-        let is_in_doubt = || {
-            self.findings(node)
-                .iter()
-                .any(|finding| finding.certainty == Certainty::Suspected)
+    fn is_watch_over(&self, node: usize, length: WatchLength) -> bool {
+        let started_at = self.reloaded_at[node].unwrap() + SLICE_MS;
+        let progress = WatchProgress {
+            length,
+            watched_ms: self.now.saturating_sub(started_at),
+            requests: Some(self.history(node).since(Timestamp(started_at)).requests),
+            is_plugin_in_use: true,
+            has_lagging_peer: false,
         };
-        self.now >= at + WATCH_MS || (is_enough && !is_in_doubt())
+        !progress.is_open(|| self.findings(node).iter().any(Finding::is_suspected))
     }
 
-    /// The finding that stops the rollout, if there is one.
+    /// Runs a whole rollout. Returns the finding that stops it as an error.
     fn run(scenario: Scenario, rng: SmallRng) -> Result<(), Finding> {
         let mut rollout = Self::new(scenario, rng);
-        rollout.until(|r| r.now >= PAST_MS)?;
-        rollout.reloaded[0] = Some(rollout.now);
-        rollout.until(|r| r.is_watched(0, WATCH_MS))?;
-        for node in [1, 2] {
-            let reloads = rollout.now + RELOAD_MS;
-            rollout.until(|r| r.now >= reloads)?;
-            rollout.reloaded[node] = Some(rollout.now);
+        rollout.run_until(|rollout| rollout.now >= BASELINE_MS)?;
+
+        rollout.reloaded_at[CANARY] = Some(rollout.now);
+        rollout.run_until(|rollout| rollout.is_watch_over(CANARY, WatchLength::Full))?;
+
+        for node in SECOND_WAVE {
+            let reload_end = rollout.now + RELOAD_MS;
+            rollout.run_until(|rollout| rollout.now >= reload_end)?;
+            rollout.reloaded_at[node] = Some(rollout.now);
         }
-        rollout.until(|r| r.is_watched(1, LATER_WAVE_MS) && r.is_watched(2, LATER_WAVE_MS))
+        rollout.run_until(|rollout| {
+            SECOND_WAVE
+                .iter()
+                .all(|node| rollout.is_watch_over(*node, WatchLength::Brief))
+        })
     }
 }
 
@@ -266,12 +315,10 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
     for seed in 0..HEALTHY_ROLLOUTS {
         let mut rng = SmallRng::seed_from_u64(seed);
         let scenario = Scenario::healthy(&mut rng);
-        let described = format!("{scenario:?}");
-        alarms.extend(
-            Rollout::run(scenario, rng)
-                .err()
-                .map(|finding| format!("seed {seed}: {}; {described}", finding.figures)),
-        );
+        let description = format!("{scenario:?}");
+        if let Err(finding) = Rollout::run(scenario, rng) {
+            alarms.push(format!("seed {seed}: {}; {description}", finding.figures));
+        }
     }
     println!(
         "{} false alarms in {HEALTHY_ROLLOUTS} healthy rollouts\n{}",
@@ -283,52 +330,26 @@ fn fewer_than_one_healthy_rollout_in_a_thousand_is_stopped() {
 
 #[test]
 fn harm_of_the_documented_size_is_found_99_times_in_100() {
-    let server_errors = |share| Service {
-        server_errors: share,
-        ..Service::default()
-    };
-    let client_errors = |share| Service {
-        client_errors: share,
-        ..Service::default()
-    };
-    let slower = |ms| Service {
-        ms,
-        ..Service::default()
-    };
+    let flawless = Service::default();
     let mut missed = Vec::new();
     for (rate, usual, release, harm) in [
-        (
-            2.0,
-            Service::default(),
-            server_errors(0.6),
-            Harm::ServerErrors,
-        ),
+        (2.0, flawless, with_5xx(0.6), Harm::ServerErrors),
+        (20.0, flawless, with_5xx(0.1), Harm::ServerErrors),
+        (200.0, flawless, with_5xx(0.04), Harm::ServerErrors),
+        (20.0, flawless, with_4xx(0.15), Harm::Rejections),
+        (20.0, with_4xx(0.33), with_4xx(0.6), Harm::Rejections),
         (
             20.0,
-            Service::default(),
-            server_errors(0.1),
-            Harm::ServerErrors,
+            with_latency(20.0),
+            with_latency(300.0),
+            Harm::Slowness,
         ),
         (
             200.0,
-            Service::default(),
-            server_errors(0.04),
-            Harm::ServerErrors,
+            with_latency(20.0),
+            with_latency(100.0),
+            Harm::Slowness,
         ),
-        (
-            20.0,
-            Service::default(),
-            client_errors(0.15),
-            Harm::Rejections,
-        ),
-        (
-            20.0,
-            client_errors(0.33),
-            client_errors(0.6),
-            Harm::Rejections,
-        ),
-        (20.0, slower(20.0), slower(300.0), Harm::Slowness),
-        (200.0, slower(20.0), slower(100.0), Harm::Slowness),
     ] {
         let is_found = |seed: &u64| {
             let scenario = Scenario {
@@ -344,7 +365,9 @@ fn harm_of_the_documented_size_is_found_99_times_in_100() {
         println!(
             "{found} of {HARMFUL_ROLLOUTS} at {rate} requests a second: {release:?} on top of {usual:?}"
         );
-        missed.extend((100 * found < 99 * HARMFUL_ROLLOUTS).then_some((rate, release)));
+        if 100 * found < 99 * HARMFUL_ROLLOUTS {
+            missed.push((rate, release));
+        }
     }
     assert!(missed.is_empty(), "{missed:?}");
 }
@@ -352,10 +375,7 @@ fn harm_of_the_documented_size_is_found_99_times_in_100() {
 #[test]
 fn peers_with_hardly_any_traffic_do_not_hide_harm() {
     for seed in 0..20 {
-        let release = Service {
-            server_errors: 0.5,
-            ..Service::default()
-        };
+        let release = with_5xx(0.5);
         let scenario = Scenario {
             rates: [20.0, 0.2, 0.2],
             release,
@@ -370,16 +390,10 @@ fn peers_with_hardly_any_traffic_do_not_hide_harm() {
 
 #[test]
 fn an_outage_that_is_over_does_not_hide_harm() {
-    let outage = Service {
-        server_errors: 1.0,
-        ..Service::default()
-    };
+    let outage = with_5xx(1.0);
     for seed in 0..20 {
-        let release = Service {
-            server_errors: 0.25,
-            ..Service::default()
-        };
-        let trouble = (outage, 0..PAST_MS / 2);
+        let release = with_5xx(0.25);
+        let trouble = (outage, 0..BASELINE_MS / 2);
         let scenario = Scenario {
             rates: [20.0; 3],
             release,
@@ -395,35 +409,36 @@ fn an_outage_that_is_over_does_not_hide_harm() {
 
 #[test]
 fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
-    for (ms, slices) in [
+    for (ms, kept_slices) in [
         (20.0, usize::MAX),
         (1_000.0, usize::MAX),
         (8_000.0, usize::MAX),
         (20.0, 1),
     ] {
-        let usual = Service {
-            ms,
-            ..Service::default()
-        };
+        let usual = with_latency(ms);
         let scenario = Scenario {
             rates: [20.0; 3],
             usual,
             ..Scenario::default()
         };
         let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
-        rollout.until(|r| r.now >= PAST_MS).unwrap();
+        rollout
+            .run_until(|rollout| rollout.now >= BASELINE_MS)
+            .unwrap();
 
-        let mut hung = rollout.timelines[0].clone();
-        hung.slices
-            .drain(..hung.slices.len().saturating_sub(slices));
-        while rollout.now < PAST_MS + WATCH_MS {
+        // From the reload on, the canary answers neither clients nor the agent.
+        let mut hung_timeline = rollout.timelines[CANARY].clone();
+        hung_timeline
+            .slices
+            .drain(..hung_timeline.slices.len().saturating_sub(kept_slices));
+        while rollout.now < BASELINE_MS + WATCH_MS {
             rollout.tick();
             let counts = Counts {
                 waited_ms: SLICE_MS,
                 ..Counts::default()
             };
-            let is_reload = rollout.now == PAST_MS + SLICE_MS;
-            hung.push(
+            let is_reload = rollout.now == BASELINE_MS + SLICE_MS;
+            hung_timeline.push(
                 Slice {
                     counts,
                     is_reload,
@@ -433,18 +448,19 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
             );
         }
 
-        let at = Timestamp(PAST_MS);
-        let others = [rollout.history(1), rollout.history(2)];
+        let at = Timestamp(BASELINE_MS);
+        let peers = [rollout.history(1), rollout.history(2)];
         let findings = judge(Change {
-            node: hung.ending_at(hung.until),
+            node: hung_timeline.ending_at(hung_timeline.until),
             at,
             from: at,
-            peers: &others,
+            peers: &peers,
         });
+        let slowness = findings
+            .iter()
+            .find(|finding| finding.harm == Harm::Slowness);
         assert!(
-            findings
-                .iter()
-                .any(|f| (f.harm, f.certainty) == (Harm::Slowness, Certainty::Clear)),
+            slowness.is_some_and(Finding::is_clear),
             "{ms}: {findings:?}"
         );
     }
@@ -452,23 +468,22 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
 
 #[test]
 fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
-    let outage = Service {
-        server_errors: 1.0,
-        ..Service::default()
-    };
+    let outage = with_5xx(1.0);
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {
-        let trouble = (outage, PAST_MS - lead_ms..u64::MAX);
+        let trouble = (outage, BASELINE_MS - lead_ms..u64::MAX);
         let scenario = Scenario {
             rates: [100.0; 3],
             trouble,
             ..Scenario::default()
         };
         let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(seed));
-        rollout.until(|r| r.now >= PAST_MS).unwrap();
+        rollout
+            .run_until(|rollout| rollout.now >= BASELINE_MS)
+            .unwrap();
 
-        rollout.reloaded[0] = Some(PAST_MS);
-        let at = Timestamp(PAST_MS);
-        while rollout.now < PAST_MS + WATCH_MS {
+        rollout.reloaded_at[0] = Some(BASELINE_MS);
+        let at = Timestamp(BASELINE_MS);
+        while rollout.now < BASELINE_MS + WATCH_MS {
             rollout.tick();
             let findings = judge(Change {
                 node: rollout.history(0),
@@ -483,10 +498,7 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
 
 #[test]
 fn cold_caches_on_two_nodes_are_no_finding() {
-    let usual = Service {
-        ms: 2.0,
-        ..Service::default()
-    };
+    let usual = with_latency(2.0);
     let scenario = Scenario {
         rates: [100.0; 3],
         usual,
@@ -494,19 +506,17 @@ fn cold_caches_on_two_nodes_are_no_finding() {
         ..Scenario::default()
     };
     let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(1));
-    while rollout.now < PAST_MS {
+    while rollout.now < BASELINE_MS {
         rollout.tick();
     }
-    rollout.reloaded = [Some(PAST_MS); 3];
-    while rollout.now < PAST_MS + 1_000 {
+    rollout.reloaded_at = [Some(BASELINE_MS); 3];
+    while rollout.now < BASELINE_MS + 1_000 {
         rollout.tick();
     }
 
-    let [node, other, _] = rollout
-        .timelines
-        .each_ref()
-        .map(|timeline| timeline.ending_at(timeline.until));
-    let at = Timestamp(PAST_MS);
+    let node = rollout.history(0);
+    let other = rollout.history(1);
+    let at = Timestamp(BASELINE_MS);
     let alone = Change {
         node,
         at,

@@ -1,0 +1,320 @@
+//! What people request in the [`World`]: installs, removals, undos, pins, and changes of nodes.
+//!
+//! A request only starts an operation. No round passes until the test runs some.
+
+use std::collections::BTreeMap;
+
+use kctl_core::rollout::runbook;
+use kctl_core::state::maintenance::{GroupChange, NodeChange};
+use kctl_core::state::model::{Release, Target};
+use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind};
+use kctl_core::state::{ClusterState, Command, apply, ensure_no_conflict};
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::time::Timestamp;
+
+use super::{AdminApi, World, group, log_stamp, node, plugin};
+
+impl World {
+    /// Starts an install or upgrade on all nodes.
+    pub fn install(&mut self, version: &str) {
+        let digest = Digest::of(version.as_bytes());
+        let release = empty_release(plugin(), version, digest, self.now);
+        assert!(self.propose(Command::RegisterRelease { release }));
+        let previous = self.installed_release();
+        let nodes = self.nodes();
+        let waves = self.waves();
+        let steps = runbook::install(&self.state, &nodes, &waves).unwrap();
+        let kind = if previous.is_some() {
+            OperationKind::Upgrade
+        } else {
+            OperationKind::Install
+        };
+        self.start_operation(kind, digest, previous, steps, waves);
+    }
+
+    /// Starts a removal from all nodes.
+    pub fn remove(&mut self) {
+        self.remove_with_outdated_steps(&[]);
+    }
+
+    /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin API.
+    pub fn remove_with_outdated_steps(&mut self, changes: &[(NodeId, AdminApi)]) {
+        let release = self.installed_release().unwrap();
+        let nodes = self.nodes();
+        let waves = self.waves();
+        let steps = runbook::remove(&self.state, &nodes, &waves).unwrap();
+        for (node, admin_api) in changes {
+            self.report_admin_api(node, *admin_api);
+        }
+        self.start_operation(OperationKind::Remove, release, None, steps, waves);
+    }
+
+    /// Returns a removal to its detach step, with steps that were expanded before another node joined.
+    pub fn restart_removal_while_a_node_joins(&mut self) {
+        let operation = self.current.clone();
+        let from = self.operation().cursor;
+        let steps = runbook::detach_again(&self.state, self.operation());
+        self.join();
+        let phase = Phase::Progressing;
+        assert!(self.propose(Command::Reroute {
+            operation,
+            from,
+            phase,
+            error: None,
+            steps
+        }));
+        let newest = node(self.nodes_joined - 1);
+        for kind in [StepKind::Disable, StepKind::Purge] {
+            let mut steps = self
+                .operation()
+                .open_steps()
+                .filter(|step| step.kind == kind);
+            assert!(
+                steps.any(|step| step.nodes.contains_key(&newest)),
+                "{newest} has no {kind:?}"
+            );
+        }
+    }
+
+    /// Undoes the newest removal: installs the plugin again and re-creates the deleted entities.
+    pub fn undo(&mut self) {
+        let removal = self.history().last().unwrap().clone();
+        let nodes = self.nodes();
+        let waves = self.waves();
+        let mut steps = runbook::install(&self.state, &nodes, &waves).unwrap();
+        if !removal.entities.is_empty() {
+            steps.push(Step::new(StepKind::Attach, 0, []));
+        }
+        self.method = removal.method.clone();
+        let release = removal.release;
+        self.removal_to_undo = Some(removal);
+        self.start_operation(OperationKind::Install, release, None, steps, waves);
+    }
+
+    /// The code that rejects an undo with other entities than the removal deleted.
+    pub fn try_undo_with_wrong_entities(&mut self) -> String {
+        let mut operation = self.operation().clone();
+        operation.id = OperationId::new("other");
+        operation.request_id = "other".into();
+        operation.kind = OperationKind::Install;
+        operation.steps = vec![Step::new(StepKind::Attach, 0, [])];
+        operation.entities = BTreeMap::from([("mine".to_owned(), String::new())]);
+        self.try_propose(Command::StartOperation {
+            operation: Box::new(operation),
+        })
+        .unwrap_err()
+    }
+
+    pub fn pin(&mut self, version: Option<&str>) -> Result<(), String> {
+        let version = version.map(str::to_owned);
+        self.try_propose(Command::Pin {
+            group: group(),
+            plugin: plugin(),
+            version,
+        })
+    }
+
+    pub fn change_node(&mut self, node: &NodeId, change: NodeChange) -> Result<(), String> {
+        self.try_propose(Command::ChangeNode {
+            node: node.clone(),
+            change,
+            reason: "because".into(),
+        })
+    }
+
+    pub fn change_group(&mut self, change: GroupChange) -> Result<(), String> {
+        self.try_propose(Command::ChangeGroup {
+            group: group(),
+            change,
+            reason: "because".into(),
+        })
+    }
+
+    /// The code that would reject an install of `version`, if any. Changes nothing.
+    pub fn install_rejection(&self, version: &str) -> Option<String> {
+        self.dry_run_upgrade(version, |operation| operation.allow_downgrade = false)
+    }
+
+    /// Like [`Self::install_rejection`], with `--allow-downgrade`.
+    pub fn downgrade_rejection(&self, version: &str) -> Option<String> {
+        self.dry_run_upgrade(version, |operation| operation.allow_downgrade = true)
+    }
+
+    fn dry_run_upgrade(
+        &self,
+        version: &str,
+        adjust: impl FnOnce(&mut Operation),
+    ) -> Option<String> {
+        let digest = Digest::of(version.as_bytes());
+        let mut operation = Operation {
+            id: OperationId::new(format!("try {version}")),
+            request_id: format!("try {version}"),
+            kind: OperationKind::Upgrade,
+            previous: self.installed_release(),
+            release: digest,
+            steps: vec![Step::new(StepKind::Stage, 0, self.nodes())],
+            ..self.operation().clone()
+        };
+        adjust(&mut operation);
+
+        let mut state = self.state.clone();
+        let mut release = state.releases.values().next().unwrap().clone();
+        release.version = version.to_owned();
+        release.digest = digest;
+        state.releases.insert(digest, release);
+
+        let at = log_stamp(self.index + 1, self.now);
+        let command = Command::StartOperation {
+            operation: Box::new(operation),
+        };
+        apply(&mut state, at, command)
+            .err()
+            .map(|rejection| rejection.code.to_string())
+    }
+
+    /// A copy of the state in which the installed release brings this module.
+    pub fn state_with_module(&self, module: &str, content: &str) -> ClusterState {
+        let mut state = self.state.clone();
+        let digest = self.installed_release().unwrap();
+        state.releases.get_mut(&digest).unwrap().extras = vec![module_file(module, content)];
+        state
+    }
+
+    fn installed_release(&self) -> Option<Digest> {
+        self.state.plugin(&group(), &plugin())?.release
+    }
+
+    fn waves(&self) -> Vec<String> {
+        ["1", "25%", "100%"].map(str::to_owned).to_vec()
+    }
+
+    fn start_operation(
+        &mut self,
+        kind: OperationKind,
+        release: Digest,
+        previous: Option<Digest>,
+        steps: Vec<Step>,
+        waves: Vec<String>,
+    ) {
+        let id = format!("op-{}", self.index);
+        let previous_method = self.installed_method();
+        if kind == OperationKind::Remove {
+            self.method = previous_method.clone();
+        }
+        let undone = self.removal_to_undo.take();
+        let operation = Operation {
+            id: OperationId::new(&id),
+            kind,
+            plugin: plugin(),
+            group: group(),
+            target: Target::AllNodes,
+            release,
+            version: String::new(),
+            previous_version: String::new(),
+            previous,
+            policy: Policy {
+                waves,
+                max_parallel: 2,
+                max_failures: 0,
+                node_deadline_ms: 600_000,
+                ..self.policy.clone()
+            },
+            request_id: id.clone(),
+            request_body: "b".into(),
+            reason: String::new(),
+            created_at: self.now,
+            finished_at: None,
+            phase: Phase::Pending,
+            error: None,
+            steps,
+            cursor: 0,
+            applier: None,
+            entities: undone
+                .as_ref()
+                .map(|revision| revision.entities.clone())
+                .unwrap_or_default(),
+            rerecorded: 0,
+            method: self.method.clone(),
+            previous_method,
+            adopt: false,
+            set_nginx: false,
+            previous_set_nginx: false,
+            interventions: Default::default(),
+            saved: undone
+                .as_ref()
+                .map(|revision| revision.saved.clone())
+                .unwrap_or_default(),
+            refused: BTreeMap::new(),
+            undo_to: undone.map(|revision| revision.number),
+            batch: None,
+            allow_downgrade: true,
+            force_config: false,
+            churn: None,
+        };
+        let command = Command::StartOperation {
+            operation: Box::new(operation),
+        };
+        assert!(self.propose(command.clone()));
+        // A retry is recognised and changes nothing.
+        let before = self.state.clone();
+        assert!(self.propose(command));
+        assert_eq!(
+            ClusterState {
+                clock: before.clock,
+                ..self.state.clone()
+            },
+            before
+        );
+        self.current = OperationId::new(id);
+    }
+}
+
+/// The code that rejects a release of the plugin `name` with this module, if it is rejected.
+pub fn module_conflict(
+    state: &ClusterState,
+    name: &str,
+    module: &str,
+    content: &str,
+) -> Option<String> {
+    let name = PluginName::parse(name).unwrap();
+    let digest = Digest::of(format!("{name} {module} {content}").as_bytes());
+    let mut release = empty_release(name, "9.0.0", digest, Timestamp(0));
+    release.extras = vec![module_file(module, content)];
+
+    let mut state = state.clone();
+    state.releases.insert(digest, release);
+    ensure_no_conflict(&state, &group(), &digest, &[])
+        .err()
+        .map(|fault| fault.code.to_string())
+}
+
+fn empty_release(
+    plugin: PluginName,
+    version: &str,
+    digest: Digest,
+    registered_at: Timestamp,
+) -> Release {
+    Release {
+        plugin,
+        version: version.into(),
+        digest,
+        files: Vec::new(),
+        registered_at,
+        retained: false,
+        signatures: Default::default(),
+        origin: None,
+        libraries: Vec::new(),
+        extras: Vec::new(),
+        nginx: Vec::new(),
+    }
+}
+
+fn module_file(path: &str, content: &str) -> FileEntry {
+    FileEntry {
+        path: path.into(),
+        sha256: Digest::of(content.as_bytes()),
+        size: content.len() as u64,
+    }
+}

@@ -18,7 +18,7 @@ use super::model::ClusterState;
 use super::operation::Phase;
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since the backup, so its
-/// old decisions must not be carried out. `backup_index`: the log index of the backup. Returns the aborted operations.
+/// old decisions must not be carried out. Returns the aborted operations.
 // RENAME: restore_from_backup
 pub fn restored(
     state: &mut ClusterState,

@@ -23,10 +23,9 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout;
-use kctl_core::rollout::WaitingOn;
 use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::lease::LEASE_MS;
+use kctl_core::rollout::{self, WaitingOn};
 use kctl_core::state::history::Revision;
 use kctl_core::state::model::{Node, NodeFacts};
 use kctl_core::state::operation::{Operation, Phase, Policy, StepKind, StepPhase};
@@ -52,6 +51,9 @@ const MAX_ROUNDS: usize = 2_000;
 pub const MAX_OPERATION_ROUNDS: usize = 6_000;
 /// How often the leader plans in one round, unless it runs out of commands first.
 const PLANS_PER_ROUND: usize = 8;
+/// On a lossy network: how often an agent misses a whole round, and how often a spec or a report.
+const MISSED_ROUND_RATE: f64 = 0.2;
+const LOST_MESSAGE_RATE: f64 = 0.3;
 
 /// Whether agents miss rounds, specs and reports at random.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -392,7 +394,7 @@ impl World {
     fn run_round(&mut self, network: Network) {
         self.now = self.now.plus_ms(ROUND_MS);
         for node in self.nodes() {
-            if !self.agents[&node].frozen && !self.is_dropped(network, 0.2) {
+            if !self.agents[&node].frozen && !self.is_dropped(network, MISSED_ROUND_RATE) {
                 self.run_agent(node, network);
             }
         }
@@ -406,7 +408,7 @@ impl World {
     /// The node's agent receives its spec, acts and reports.
     fn run_agent(&mut self, node: NodeId, network: Network) {
         let mut agent = self.agents.remove(&node).unwrap();
-        if !self.is_dropped(network, 0.3) {
+        if !self.is_dropped(network, LOST_MESSAGE_RATE) {
             agent.receive(node_spec(&self.state, &node));
         }
         if let Some(grant) = self.take_pending_failure(&node, &agent) {
@@ -426,7 +428,7 @@ impl World {
             self.assert_ready_for_entities(&node, &agent);
         }
 
-        if !self.is_dropped(network, 0.3) {
+        if !self.is_dropped(network, LOST_MESSAGE_RATE) {
             self.report(&node, &mut agent);
         }
         self.agents.insert(node, agent);

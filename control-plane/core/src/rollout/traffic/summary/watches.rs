@@ -52,7 +52,7 @@ struct Coverage<'a> {
     watched_nodes: Vec<&'a NodeId>,
     unwatched_nodes: Vec<&'a str>,
     watches: Vec<&'a Watch>,
-    /// Those of `is_watched` whose node has a readable error log.
+    /// Those of `watches` whose node has a readable error log.
     watches_with_log: Vec<&'a Watch>,
     unreadable_logs: Vec<UnreadableLog<'a>>,
 }

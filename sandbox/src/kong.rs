@@ -2,7 +2,7 @@
 //! 3.9.1, or an older version if the executable has its name (`kong-2.8.5`), as far as an agent can tell them apart.
 //!
 //! With it, everything that drives a Kong node can be tested where no Kong is installed. It reproduces what an agent
-//! sees: exit codes and texts, the prefix, the error log, worker generations, the refusal of a bad reload, readiness,
+//! sees: exit codes and texts, the prefix, the error log, old and new workers, the refusal of a bad reload, readiness,
 //! and propagation between the nodes of a group. It handles traffic as far as plugins need it. It has no HTTP/2, no
 //! streams, and no tables for the migrations of plugins. Its plugin servers speak a protocol of its own.
 //!
@@ -11,6 +11,8 @@
 //!                                 │                                        │
 //!                                 └────────────── lua (plugins) ───────────┴──► db
 //! ```
+//!
+//! Messages and log lines copy Kong's, including its file names and line numbers.
 
 mod api;
 mod cli;
@@ -42,8 +44,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Whether this process was started as `kong` or `nginx`. Ask before anything else: the master forks, and must be the only
-/// thread of its process.
+/// Whether this process was started as `kong` or `nginx`. Call this before any thread starts: the
+/// master forks, so it must be the only thread of its process.
 pub fn is_invoked() -> bool {
     std::env::args_os()
         .next()

@@ -1,4 +1,4 @@
-//! The stand-in as a separate executable.
+//! Builds the stand-in for Kong Gateway (see `kctl_sandbox::kong`) as an executable of its own.
 
 fn main() -> std::process::ExitCode {
     kctl_sandbox::kong::main(std::env::args_os().collect())

@@ -1,5 +1,7 @@
-//! Certificates and the administrator's token of a development cluster. All processes start at once, so they cannot wait for each
-//! other's: this makes them in advance.
+//! Creates the certificates and the administrator's token of a development cluster.
+//!
+//! All processes of the cluster start at once, so none can wait for credentials from another.
+//! They are therefore written to the cluster's directory in advance.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,11 +11,12 @@ use kctl_net::tls::{Authority, Bearer, Keys, Material, Token, fingerprint, new_k
 use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
 
-use super::plan::private;
+use super::plan::write_secret;
 
 /// The agents renew their certificates themselves; a cluster that was stopped for some weeks can still start.
-const VALID: Duration = Duration::from_secs(365 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
+/// The certificate authority and the administrator's token of one cluster.
 #[derive(Debug)]
 pub struct Access {
     authority: Authority,
@@ -34,9 +37,9 @@ impl Access {
             token: Token::new(rand::random(), Some(pin), Vec::new()),
             dir: dir.to_owned(),
         };
-        private(&access.file("ca.pem"), &access.authority.certificate)?;
-        private(&access.file("ca-key.pem"), &access.authority.key)?;
-        private(&access.file("admin-token"), &access.token.to_string())?;
+        write_secret(&access.file("ca.pem"), &access.authority.certificate)?;
+        write_secret(&access.file("ca-key.pem"), &access.authority.key)?;
+        write_secret(&access.file("admin-token"), &access.token.to_string())?;
         Ok(access)
     }
 
@@ -58,7 +61,7 @@ impl Access {
         )
     }
 
-    /// The certificate of a node's agent.
+    /// Issues the certificate of a node's agent.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
@@ -67,7 +70,7 @@ impl Access {
         let (key, request) = new_key()?;
         let chain = self
             .authority
-            .issue(&subject.into(), &request, &[], VALID)?;
+            .issue(&subject.into(), &request, &[], CERTIFICATE_LIFETIME)?;
         let trusted = self.authority.certificate.clone();
         Ok(Material {
             chain,
@@ -78,10 +81,11 @@ impl Access {
     }
 }
 
-/// Connects to the members of a cluster as its administrator.
+/// Loads the dialer and the token with which the administrator of the cluster in `dir` connects.
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
+// RENAME: load_admin_credentials
 pub fn administrator(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     let keys = Keys::new(Material {

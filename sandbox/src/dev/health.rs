@@ -16,29 +16,30 @@ use tonic::Response;
 use super::access::administrator;
 use super::plan::Plan;
 
-const PAUSE: Duration = Duration::from_millis(100);
-const REQUEST: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client that makes a new connection for every request: old workers must not answer.
 ///
 /// # Errors
 /// `INTERNAL`.
+// RENAME: http_client
 pub fn http() -> Result<reqwest::Client, Fault> {
     let client = kctl_net::http::direct()
-        .timeout(REQUEST)
+        .timeout(REQUEST_TIMEOUT)
         .pool_max_idle_per_host(0)
         .build();
     client.map_err(|e| Fault::new(Code::INTERNAL, format!("http client: {e}")))
 }
 
-/// The view of the member, if it leads.
-async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
+/// Requests the cluster's status from the member at `url`. `None` unless that member leads.
+async fn fetch_status(dialer: &Dialer, token: &Bearer, url: &str) -> Option<StatusView> {
     let timeouts = Timeouts {
-        connect: REQUEST,
-        keepalive: REQUEST,
+        connect: REQUEST_TIMEOUT,
+        keepalive: REQUEST_TIMEOUT,
     };
-    let channel = access.0.connect(url, timeouts).await.ok()?;
-    let client = ClusterServiceClient::with_interceptor(channel, access.1.clone());
+    let channel = dialer.connect(url, timeouts).await.ok()?;
+    let client = ClusterServiceClient::with_interceptor(channel, token.clone());
     let answer = client
         .max_decoding_message_size(MAX_MESSAGE)
         .status(StatusRequest {})
@@ -46,42 +47,42 @@ async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
     answer.ok().map(Response::into_inner)
 }
 
+fn is_node_ready(view: &StatusView, id: &str) -> bool {
+    view.nodes.iter().any(|node| {
+        node.id == id && node.state == NodeState::Live && node.kong_state == "running" && node.ready
+    })
+}
+
 /// Waits until a leader is known and every node is live with a running, ready Kong.
 ///
 /// # Errors
 /// `DEV_UNHEALTHY` naming what is missing after `timeout`.
+// RENAME: wait_until_ready
 pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
-    let access = administrator(&plan.dir)?;
+    let (dialer, token) = administrator(&plan.dir)?;
     let deadline = Instant::now() + timeout;
     loop {
         let mut missing = "no member leads".to_owned();
         for member in &plan.members {
-            let Some(view) = status(&access, &member.grpc).await else {
+            let Some(view) = fetch_status(&dialer, &token, &member.grpc).await else {
                 continue;
             };
-            let down: Vec<_> = plan
+            let unready_nodes: Vec<_> = plan
                 .nodes
                 .iter()
-                .filter(|n| {
-                    !view.nodes.iter().any(|v| {
-                        v.id == n.id
-                            && v.state == NodeState::Live
-                            && v.kong_state == "running"
-                            && v.ready
-                    })
-                })
-                .map(|n| n.id.as_str())
+                .map(|node| node.id.as_str())
+                .filter(|id| !is_node_ready(&view, id))
                 .collect();
-            if down.is_empty() {
+            if unready_nodes.is_empty() {
                 return Ok(view);
             }
-            missing = format!("not ready: {}", down.join(", "));
+            missing = format!("not ready: {}", unready_nodes.join(", "));
         }
         if Instant::now() > deadline {
             return Err(Fault::new(Code::DEV_UNHEALTHY, missing)
                 .hint(format!("see {}", plan.dir.join("log").display())));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -89,6 +90,7 @@ pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
 ///
 /// # Errors
 /// `UNREACHABLE`.
+// RENAME: loaded_version
 pub async fn loaded(
     http: &reqwest::Client,
     admin: &str,
@@ -104,5 +106,10 @@ pub async fn loaded(
         .await
         .map_err(unreachable)?;
     let entry = &root["plugins"]["available_on_server"][plugin];
-    Ok((!entry.is_null()).then(|| entry["version"].as_str().unwrap_or_default().to_owned()))
+    if entry.is_null() {
+        return Ok(None);
+    }
+    Ok(Some(
+        entry["version"].as_str().unwrap_or_default().to_owned(),
+    ))
 }

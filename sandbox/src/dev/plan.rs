@@ -16,6 +16,11 @@ use super::ports;
 use super::postgres::Database;
 use crate::kong;
 
+/// A member listens for gRPC, HTTP and Raft.
+const PORTS_PER_MEMBER: usize = 3;
+/// A Kong node has its Admin API, its proxy and its Status API.
+const PORTS_PER_NODE: usize = 3;
+
 /// The options of `kctl dev`.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -31,19 +36,22 @@ pub struct Request {
     pub kong: Option<(PathBuf, Database)>,
 }
 
+/// The addresses and paths of all processes of a cluster. It is stored as `plan.json` in `dir`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
     pub dir: PathBuf,
+    /// Whether the supervisor restarts processes that exit.
     pub restart: bool,
     pub members: Vec<Member>,
     pub nodes: Vec<Node>,
     /// The database to drop when the cluster ends.
     pub database: Option<Database>,
-    /// What was in `dir` before. It stays there.
+    /// The entries that `dir` had before the cluster. Cleaning up leaves them there.
     #[serde(default)]
     pub kept: Vec<OsString>,
 }
 
+/// A member of the control plane: the URLs of its listeners, and its files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
     pub id: u64,
@@ -54,6 +62,7 @@ pub struct Member {
     pub config: PathBuf,
 }
 
+/// A Kong with its agent: the URLs of Kong's listeners, and the files of both.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Node {
     pub id: String,
@@ -69,43 +78,119 @@ pub struct Node {
     pub agent_config: PathBuf,
 }
 
-fn failed(what: &Path, e: &io::Error) -> Fault {
-    Fault::new(Code::DEV_DIR, format!("{}: {e}", what.display()))
+impl Member {
+    /// Chooses the member's addresses and creates its directory.
+    fn create(id: u64, request: &Request, ports: &mut ReservedPorts) -> Result<Self, Fault> {
+        let home = request.dir.join(format!("members/{id}"));
+        create_dir(&home)?;
+
+        let mut http = ports.next_url("https");
+        if let (1, Some(port)) = (id, request.port) {
+            http = format!("https://127.0.0.1:{port}");
+        }
+        Ok(Self {
+            id,
+            grpc: ports.next_url("https"),
+            http,
+            raft: ports.next_url("https"),
+            data_dir: home.join("data"),
+            config: home.join("member.toml"),
+        })
+    }
+
+    /// The member's table in the list of members, which every `member.toml` has.
+    fn toml_table(&self) -> String {
+        format!(
+            "[members.{}]\ngrpc = {:?}\nhttp = {:?}\nraft = {:?}\n",
+            self.id, self.grpc, self.http, self.raft
+        )
+    }
+}
+
+impl Node {
+    /// Chooses the node's addresses and creates its directories below `dir`.
+    fn create(
+        number: usize,
+        dir: &Path,
+        kong: &Path,
+        ports: &mut ReservedPorts,
+    ) -> Result<Self, Fault> {
+        let id = format!("kong-{number}");
+        let home = dir.join("nodes").join(&id);
+        let node = Self {
+            id,
+            kong: kong.to_owned(),
+            conf: home.join("kong.conf"),
+            prefix: home.join("prefix"),
+            admin: ports.next_url("http"),
+            proxy: ports.next_url("http"),
+            status: ports.next_url("http"),
+            agent_dir: home.join("agent"),
+            lua_dir: home.join("kctl"),
+            agent_config: home.join("agent.toml"),
+        };
+        for subdir in [&home, &node.prefix, &node.lua_dir] {
+            create_dir(subdir)?;
+        }
+        Ok(node)
+    }
+}
+
+/// The cluster's ports that no listener has been given yet.
+struct ReservedPorts(std::vec::IntoIter<u16>);
+
+impl ReservedPorts {
+    fn next_url(&mut self, scheme: &str) -> String {
+        format!("{scheme}://127.0.0.1:{}", self.0.next().unwrap_or_default())
+    }
+}
+
+fn port_of(url: &str) -> &str {
+    url.rsplit(':').next().unwrap_or_default()
+}
+
+fn entry_names(dir: &Path) -> io::Result<Vec<OsString>> {
+    fs::read_dir(dir)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect()
+}
+
+fn dir_fault(path: &Path, error: &io::Error) -> Fault {
+    Fault::new(Code::DEV_DIR, format!("{}: {error}", path.display()))
         .hint("choose another directory with --dir")
 }
 
 /// Creates a directory with mode 0755, because Kong's workers may run as another user.
-fn make(dir: &Path) -> Result<(), Fault> {
-    fs::create_dir_all(dir).map_err(|e| failed(dir, &e))?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(|e| failed(dir, &e))
+fn create_dir(dir: &Path) -> Result<(), Fault> {
+    fs::create_dir_all(dir).map_err(|e| dir_fault(dir, &e))?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(|e| dir_fault(dir, &e))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
-    fs::write(path, text).map_err(|e| failed(path, &e))
+    fs::write(path, text).map_err(|e| dir_fault(path, &e))
 }
 
 /// Writes a file that only its owner can read.
-pub(super) fn private(path: &Path, text: &str) -> Result<(), Fault> {
-    write_private(path, text.as_bytes()).map_err(|e| failed(path, &e))
+pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
+    write_private(path, text.as_bytes()).map_err(|e| dir_fault(path, &e))
 }
 
 /// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin does not load.
-fn played(version: Option<&str>) -> Result<String, Fault> {
+fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
     let Some(version) = version else {
         return Ok("kong".into());
     };
-    let old = ["0.", "1.0", "1.1"]
+    let is_too_old = ["0.", "1.0", "1.1"]
         .iter()
         .any(|old| version.starts_with(old));
-    kong::executable_name(version)
-        .filter(|_| !old)
-        .ok_or_else(|| {
-            Fault::new(
-                Code::KONG_VERSION_UNKNOWN,
-                format!("{version:?} is not a version of Kong from 1.2 on, such as 2.8.5"),
-            )
-            .hint("kctl dev --kong-version 2.8.5")
-        })
+    match kong::executable_name(version) {
+        Some(name) if !is_too_old => Ok(name),
+        _ => Err(Fault::new(
+            Code::KONG_VERSION_UNKNOWN,
+            format!("{version:?} is not a version of Kong from 1.2 on, such as 2.8.5"),
+        )
+        .hint("kctl dev --kong-version 2.8.5")),
+    }
 }
 
 impl Plan {
@@ -129,79 +214,39 @@ impl Plan {
             )
             .hint(format!("kctl dev down --dir {}", dir.display())));
         }
-        let kept = fs::read_dir(dir).map_err(|e| failed(dir, &e))?;
-        let kept = kept
-            .map(|entry| Ok(entry?.file_name()))
-            .collect::<io::Result<_>>();
-        let kept = kept.map_err(|e| failed(dir, &e))?;
-        for sub in ["", "bin", "log", "members", "nodes", "datastore"] {
-            make(&dir.join(sub))?;
+
+        let kept = entry_names(dir).map_err(|e| dir_fault(dir, &e))?;
+        for subdir in ["", "bin", "log", "members", "nodes", "datastore"] {
+            create_dir(&dir.join(subdir))?;
         }
-        let stand_in = dir
-            .join("bin")
-            .join(played(request.kong_version.as_deref())?);
-        symlink(executable, &stand_in).map_err(|e| failed(&stand_in, &e))?;
-        let mut ports = ports::reserve(request.members * 3 + request.nodes * 3)?.into_iter();
-        let mut url = || format!("http://127.0.0.1:{}", ports.next().unwrap_or_default());
-        let member_url = |plain: String| plain.replacen("http://", "https://", 1);
-        let mut members = Vec::new();
-        for id in 1..=request.members as u64 {
-            let home = dir.join(format!("members/{id}"));
-            make(&home)?;
-            let mut http = member_url(url());
-            if let (1, Some(port)) = (id, request.port) {
-                http = format!("https://127.0.0.1:{port}");
-            }
-            let config = home.join("member.toml");
-            let grpc = member_url(url());
-            let raft = member_url(url());
-            members.push(Member {
-                id,
-                grpc,
-                http,
-                raft,
-                data_dir: home.join("data"),
-                config,
-            });
-        }
-        let mut nodes = Vec::new();
-        for n in 1..=request.nodes {
-            let id = format!("kong-{n}");
-            let home = dir.join("nodes").join(&id);
-            let node = Node {
-                kong: request
-                    .kong
-                    .as_ref()
-                    .map_or(&stand_in, |(bin, _)| bin)
-                    .clone(),
-                conf: home.join("kong.conf"),
-                prefix: home.join("prefix"),
-                admin: url(),
-                proxy: url(),
-                status: url(),
-                agent_dir: home.join("agent"),
-                lua_dir: home.join("kctl"),
-                agent_config: home.join("agent.toml"),
-                id,
-            };
-            for sub in [&home, &node.prefix, &node.lua_dir] {
-                make(sub)?;
-            }
-            nodes.push(node);
-        }
-        let database = request.kong.as_ref().map(|(_, database)| database.clone());
-        let dir = dir.clone();
-        let restart = request.restart;
+
+        // `kctl` acts as the stand-in when it is started under Kong's name.
+        let name = stand_in_name(request.kong_version.as_deref())?;
+        let stand_in = dir.join("bin").join(name);
+        symlink(executable, &stand_in).map_err(|e| dir_fault(&stand_in, &e))?;
+        let kong = request.kong.as_ref().map_or(&stand_in, |(real, _)| real);
+
+        let port_count = request.members * PORTS_PER_MEMBER + request.nodes * PORTS_PER_NODE;
+        let mut ports = ReservedPorts(ports::reserve(port_count)?.into_iter());
+        let members = (1..=request.members as u64)
+            .map(|id| Member::create(id, request, &mut ports))
+            .collect::<Result<_, _>>()?;
+        let nodes = (1..=request.nodes)
+            .map(|number| Node::create(number, dir, kong, &mut ports))
+            .collect::<Result<_, _>>()?;
         let plan = Self {
-            dir,
-            restart,
+            dir: dir.clone(),
+            restart: request.restart,
             members,
             nodes,
-            database,
+            database: request.kong.as_ref().map(|(_, database)| database.clone()),
             kept,
         };
+
         let access = Access::new(&plan.dir)?;
-        plan.write_configs(&access)?;
+        plan.write_member_configs(&access)?;
+        plan.write_context(&access)?;
+        plan.write_node_configs(&access)?;
         let text = serde_json::to_string_pretty(&plan).unwrap_or_default();
         write(&plan.dir.join("plan.json"), &text)?;
         Ok(plan)
@@ -229,6 +274,8 @@ impl Plan {
         Ok(())
     }
 
+    /// Reads the plan of the cluster in `dir`.
+    ///
     /// # Errors
     /// `DEV_NOT_FOUND` when the directory holds no cluster.
     pub fn load(dir: &Path) -> Result<Self, Fault> {
@@ -243,62 +290,71 @@ impl Plan {
         serde_json::from_str(&text).map_err(|_| missing())
     }
 
-    fn write_configs(&self, access: &Access) -> Result<(), Fault> {
-        let port = |url: &str| url.rsplit(':').next().unwrap_or_default().to_owned();
-        let table = |m: &Member| {
-            format!(
-                "[members.{}]\ngrpc = {:?}\nhttp = {:?}\nraft = {:?}\n",
-                m.id, m.grpc, m.http, m.raft
-            )
-        };
-        let members: String = self.members.iter().map(table).collect();
-        for m in &self.members {
-            let listen = |url| format!("127.0.0.1:{}", port(url));
+    fn endpoints(&self) -> Vec<&String> {
+        self.members.iter().map(|member| &member.grpc).collect()
+    }
+
+    fn write_member_configs(&self, access: &Access) -> Result<(), Fault> {
+        let members: String = self.members.iter().map(Member::toml_table).collect();
+        for member in &self.members {
+            let listen = |url| format!("127.0.0.1:{}", port_of(url));
             let text = format!(
                 "id = {}\ndata_dir = {:?}\nlisten = {{ grpc = {:?}, http = {:?}, raft = {:?} }}\n{members}{}",
-                m.id,
-                m.data_dir,
-                listen(&m.grpc),
-                listen(&m.http),
-                listen(&m.raft),
+                member.id,
+                member.data_dir,
+                listen(&member.grpc),
+                listen(&member.http),
+                listen(&member.raft),
                 access.member_toml()
             );
-            write(&m.config, &text)?;
+            write(&member.config, &text)?;
         }
-        let endpoints: Vec<_> = self.members.iter().map(|m| &m.grpc).collect();
+        Ok(())
+    }
+
+    /// Writes the context file with which `kctl` reaches the cluster.
+    fn write_context(&self, access: &Access) -> Result<(), Fault> {
+        let endpoints = self.endpoints();
         let context = format!(
             "current = \"dev\"\n\n[contexts.dev]\nendpoints = {endpoints:?}\n{}",
             access.context_toml()
         );
-        private(&self.dir.join("kctl.toml"), &context)?;
+        write_secret(&self.dir.join("kctl.toml"), &context)
+    }
+
+    /// Writes each node's `kong.conf`, and the configuration and certificate of its agent.
+    fn write_node_configs(&self, access: &Access) -> Result<(), Fault> {
+        let endpoints = self.endpoints();
         let datastore = match &self.database {
             Some(database) => database.kong_conf(),
+            // The stand-in keeps its database in the directory that `pg_host` names.
             None => format!(
                 "database = postgres\npg_host = {}\npg_database = kong\n",
                 self.dir.join("datastore").display()
             ),
         };
-        for n in &self.nodes {
+        for node in &self.nodes {
             let conf = format!(
                 "# Kong node {} of a development cluster.\nprefix = {}\n{datastore}proxy_listen = 127.0.0.1:{}\nadmin_listen = 127.0.0.1:{}\n\
                  status_listen = 127.0.0.1:{}\nadmin_gui_listen = off\nanonymous_reports = off\nnginx_main_worker_processes = 2\n\
                  db_update_frequency = 0.5\nworker_state_update_frequency = 0.5\nplugins = bundled\n",
-                n.id,
-                n.prefix.display(),
-                port(&n.proxy),
-                port(&n.admin),
-                port(&n.status)
+                node.id,
+                node.prefix.display(),
+                port_of(&node.proxy),
+                port_of(&node.admin),
+                port_of(&node.status)
             );
-            write(&n.conf, &conf)?;
+            write(&node.conf, &conf)?;
+
             let agent = format!(
                 "node = {:?}\ngroup = \"default\"\ncontrol_plane = {endpoints:?}\nstate_dir = {:?}\nlua_dir = {:?}\n\n\
                  [kong]\nbin = {:?}\nconf = {:?}\nprefix = {:?}\n",
-                n.id, n.agent_dir, n.lua_dir, n.kong, n.conf, n.prefix
+                node.id, node.agent_dir, node.lua_dir, node.kong, node.conf, node.prefix
             );
-            write(&n.agent_config, &agent)?;
+            write(&node.agent_config, &agent)?;
             access
-                .certify(&n.id)?
-                .save(&n.agent_dir.join("certificates"))?;
+                .certify(&node.id)?
+                .save(&node.agent_dir.join("certificates"))?;
         }
         Ok(())
     }

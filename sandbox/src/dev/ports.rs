@@ -11,46 +11,52 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rand::RngExt as _;
 
-/// Linux hands out ports from 32768 on for outgoing connections, so that a server may not get such a port back.
+/// Stays below 32768, where Linux starts to assign ports to outgoing connections. Such a
+/// connection could take the port of a server while it restarts.
 const RANGE: Range<u16> = 10_000..32_768;
-const TRIES: usize = 10_000;
+const MAX_ATTEMPTS: usize = 10_000;
 
-/// Names in the kernel's table of abstract sockets, one for each reserved port; they go with the process.
-static RESERVED: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
+/// One abstract Unix socket for each reserved port. It acts as a lock between processes, which the
+/// kernel releases when this process ends.
+static PORT_LOCKS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
 
 /// Reserves ports on loopback until this process ends. Every process that reserves ports here gets different ones.
 ///
 /// # Errors
 /// `NO_PORT`.
 pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
-    let mut found = Vec::with_capacity(count);
-    let mut why = io::Error::from(io::ErrorKind::AddrInUse);
-    for _ in 0..TRIES {
-        if found.len() == count {
+    let mut ports = Vec::with_capacity(count);
+    let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
+    for _ in 0..MAX_ATTEMPTS {
+        if ports.len() == count {
             break;
         }
         let port = rand::rng().random_range(RANGE);
-        match take(port) {
-            Ok(name) => {
-                RESERVED
+        match lock_port(port) {
+            Ok(lock) => {
+                PORT_LOCKS
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
-                    .push(name);
-                found.push(port);
+                    .push(lock);
+                ports.push(port);
             }
-            Err(error) => why = error,
+            Err(error) => last_error = error,
         }
     }
-    if found.len() == count {
-        Ok(found)
+    if ports.len() == count {
+        Ok(ports)
     } else {
-        Err(Fault::new(Code::NO_PORT, format!("no free port: {why}")))
+        Err(Fault::new(
+            Code::NO_PORT,
+            format!("no free port: {last_error}"),
+        ))
     }
 }
 
-fn take(port: u16) -> io::Result<UnixListener> {
-    let name = SocketAddr::from_abstract_name(format!("kctl-port-{port}"))?;
-    let name = UnixListener::bind_addr(&name)?;
+/// Takes the lock of `port`, and checks that no other program listens on it.
+fn lock_port(port: u16) -> io::Result<UnixListener> {
+    let address = SocketAddr::from_abstract_name(format!("kctl-port-{port}"))?;
+    let lock = UnixListener::bind_addr(&address)?;
     TcpListener::bind(("127.0.0.1", port))?;
-    Ok(name)
+    Ok(lock)
 }

@@ -5,6 +5,8 @@ use kctl_shared::fault::Fault;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::{Config, NoTls, config::Host};
 
+const DEFAULT_PORT: u16 = 5432;
+
 /// A database and how Kong connects to it. The password comes from the command line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Database {
@@ -17,10 +19,17 @@ pub struct Database {
     pub name: String,
 }
 
-fn failed(e: impl std::fmt::Display) -> Fault {
-    Fault::new(Code::POSTGRES, format!("{e}")).hint(
+fn postgres_fault(error: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::POSTGRES, format!("{error}")).hint(
         "check --pg: postgres://user:password@127.0.0.1:5432, a user who may create databases",
     )
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host
+            .parse::<std::net::IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback())
 }
 
 impl Database {
@@ -29,22 +38,15 @@ impl Database {
     /// # Errors
     /// `POSTGRES`, also for a server that is not on loopback.
     pub async fn create(server: &str) -> Result<Self, Fault> {
-        let config: Config = server.parse().map_err(failed)?;
+        let config: Config = server.parse().map_err(postgres_fault)?;
         let host = match config.get_hosts() {
-            [Host::Tcp(host)]
-                if host == "localhost"
-                    || host
-                        .parse::<std::net::IpAddr>()
-                        .is_ok_and(|ip| ip.is_loopback()) =>
-            {
-                host.clone()
-            }
-            _ => return Err(failed("the server must be one address on loopback")),
+            [Host::Tcp(host)] if is_loopback(host) => host.clone(),
+            _ => return Err(postgres_fault("the server must be one address on loopback")),
         };
         let database = Self {
             server: server.to_owned(),
             host,
-            port: config.get_ports().first().copied().unwrap_or(5432),
+            port: config.get_ports().first().copied().unwrap_or(DEFAULT_PORT),
             user: config.get_user().unwrap_or("postgres").to_owned(),
             password: String::from_utf8_lossy(config.get_password().unwrap_or_default())
                 .into_owned(),
@@ -56,6 +58,8 @@ impl Database {
         Ok(database)
     }
 
+    /// Drops the database, even if clients are still connected to it.
+    ///
     /// # Errors
     /// `POSTGRES`.
     pub async fn drop(&self) -> Result<(), Fault> {
@@ -67,18 +71,23 @@ impl Database {
     }
 
     async fn execute(&self, statement: &str) -> Result<(), Fault> {
-        let mut config: Config = self.server.parse().map_err(failed)?;
+        let mut config: Config = self.server.parse().map_err(postgres_fault)?;
         if config.get_dbname().is_none() {
             config.dbname("postgres");
         }
-        let (client, connection) = config.connect(NoTls).await.map_err(failed)?;
+        let (client, connection) = config.connect(NoTls).await.map_err(postgres_fault)?;
         let connection = tokio::spawn(connection);
-        let done = client.batch_execute(statement).await.map_err(failed);
+        let result = client
+            .batch_execute(statement)
+            .await
+            .map_err(postgres_fault);
+        // The connection's task ends once its client is gone.
         drop(client);
         drop(connection.await);
-        done
+        result
     }
 
+    /// The lines of `kong.conf` that select this database.
     pub fn kong_conf(&self) -> String {
         format!(
             "database = postgres\npg_host = {}\npg_port = {}\npg_user = {}\npg_password = {}\npg_database = {}\n",

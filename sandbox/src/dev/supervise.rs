@@ -1,4 +1,8 @@
 //! Keeps the processes of a development cluster running, as systemd would.
+//!
+//! Each process has a task that starts it, restarts it and stops it at shutdown. Members and agents
+//! are child processes. Kong detaches itself, so its task polls Kong's pid file. The tasks publish
+//! the current pids in `dev.json`.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,6 +13,7 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
@@ -18,11 +23,15 @@ use tokio_util::sync::CancellationToken;
 use super::plan::{Member, Node, Plan};
 
 /// Minimum time between two starts of the same process. It keeps a crash loop from using a whole processor.
-const RESTART: Duration = Duration::from_secs(1);
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two looks for Kong's master, which is not a child of this process.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause between two checks whether a stopped Kong has exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a process may take to end after SIGTERM.
-const GRACE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pid that `dev.json` shows for a process that does not run.
+const NOT_RUNNING: u32 = 0;
 
 /// The pids that `dev.json` shows.
 #[derive(Debug)]
@@ -31,6 +40,7 @@ struct PidBoard {
     pids: Mutex<Pids>,
 }
 
+/// Pids in the order of the plan's members and nodes.
 #[derive(Debug, Default)]
 struct Pids {
     members: Vec<u32>,
@@ -39,30 +49,38 @@ struct Pids {
 }
 
 impl PidBoard {
-    fn set(&self, change: impl FnOnce(&mut Pids)) {
+    /// Changes the pids and rewrites `dev.json`.
+    fn update(&self, change: impl FnOnce(&mut Pids)) {
         let mut pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut pids);
-        if let Err(error) = replace(&self.plan.dir.join("dev.json"), &self.json(&pids)) {
+        if let Err(error) = write_json(&self.plan.dir.join("dev.json"), &self.json(&pids)) {
             tracing::warn!(%error, "dev.json is not up to date");
         }
     }
 
     fn json(&self, pids: &Pids) -> Value {
-        let members = self.plan.members.iter().zip(&pids.members).map(|(m, pid)| {
-            json!({"id": m.id, "grpc": m.grpc, "http": m.http, "raft": m.raft, "pid": pid, "data_dir": m.data_dir})
-        });
-        let nodes = self.plan.nodes.iter().zip(pids.kongs.iter().zip(&pids.agents)).map(|(n, (kong, agent))| {
-            json!({
-                "id": n.id, "kong": n.kong, "conf": n.conf, "prefix": n.prefix, "admin": n.admin, "proxy": n.proxy,
-                "status": n.status, "kong_pid": kong, "agent_pid": agent, "agent_dir": n.agent_dir, "lua_dir": n.lua_dir,
-            })
-        });
-        json!({"members": members.collect::<Vec<_>>(), "nodes": nodes.collect::<Vec<_>>()})
+        let mut members = Vec::new();
+        for (index, member) in self.plan.members.iter().enumerate() {
+            members.push(json!({
+                "id": member.id, "grpc": member.grpc, "http": member.http, "raft": member.raft,
+                "pid": pids.members[index], "data_dir": member.data_dir,
+            }));
+        }
+        let mut nodes = Vec::new();
+        for (index, node) in self.plan.nodes.iter().enumerate() {
+            nodes.push(json!({
+                "id": node.id, "kong": node.kong, "conf": node.conf, "prefix": node.prefix,
+                "admin": node.admin, "proxy": node.proxy, "status": node.status,
+                "kong_pid": pids.kongs[index], "agent_pid": pids.agents[index],
+                "agent_dir": node.agent_dir, "lua_dir": node.lua_dir,
+            }));
+        }
+        json!({"members": members, "nodes": nodes})
     }
 }
 
 /// Replaces the file atomically.
-fn replace(path: &Path, value: &Value) -> io::Result<()> {
+fn write_json(path: &Path, value: &Value) -> io::Result<()> {
     let temporary = path.with_extension("json.new");
     fs::write(
         &temporary,
@@ -81,18 +99,19 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     let pids = Pids {
-        members: vec![0; plan.members.len()],
-        agents: vec![0; plan.nodes.len()],
-        kongs: vec![0; plan.nodes.len()],
+        members: vec![NOT_RUNNING; plan.members.len()],
+        agents: vec![NOT_RUNNING; plan.nodes.len()],
+        kongs: vec![NOT_RUNNING; plan.nodes.len()],
     };
     let board = Arc::new(PidBoard {
         pids: Mutex::new(pids),
         plan,
     });
     bootstrap(&board.plan).await?;
+
     let mut tasks = JoinSet::new();
     for index in 0..board.plan.members.len() {
-        tasks.spawn(member(
+        tasks.spawn(supervise_member(
             board.clone(),
             index,
             executable.clone(),
@@ -100,8 +119,8 @@ pub async fn run(
         ));
     }
     for index in 0..board.plan.nodes.len() {
-        tasks.spawn(kong(board.clone(), index, shutdown.clone()));
-        tasks.spawn(agent(
+        tasks.spawn(supervise_kong(board.clone(), index, shutdown.clone()));
+        tasks.spawn(supervise_agent(
             board.clone(),
             index,
             executable.clone(),
@@ -109,6 +128,7 @@ pub async fn run(
         ));
     }
     while tasks.join_next().await.is_some() {}
+
     for keeper in keepers(&board.plan) {
         let _unfinished = Command::new(keeper).arg("stop").status().await;
     }
@@ -134,10 +154,11 @@ async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
     let (Some(_), Some(node)) = (&plan.database, plan.nodes.first()) else {
         return Ok(());
     };
-    kong_cli(node, &["migrations", "bootstrap"], &plan.dir).await
+    run_kong(node, &["migrations", "bootstrap"], &plan.dir).await
 }
 
-async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
+/// Runs a `kong` command for a node, without the supervisor's environment variables.
+async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     let mut command = Command::new(&node.kong);
     command.args(verb);
     // `kong stop` takes only the prefix.
@@ -148,7 +169,7 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
         .arg("-p")
         .arg(&node.prefix)
         .env_clear()
-        .env("PATH", path())
+        .env("PATH", search_path())
         .env("HOME", dir)
         .current_dir("/");
     let failed = |e: &dyn std::fmt::Display| {
@@ -157,12 +178,12 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
             format!("kong {} on {}: {e}", verb.join(" "), node.id),
         )
     };
-    let done = command
+    let output = command
         .stdin(Stdio::null())
         .output()
         .await
         .map_err(|e| failed(&e))?;
-    if done.status.success() {
+    if output.status.success() {
         // Tells the agent that this master got no variables. After a stop there is no pid file to copy.
         let _ = std::fs::copy(
             node.prefix.join("pids/nginx.pid"),
@@ -171,26 +192,26 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
         return Ok(());
     }
     Err(
-        failed(&String::from_utf8_lossy(&done.stderr).trim()).hint(format!(
+        failed(&String::from_utf8_lossy(&output.stderr).trim()).hint(format!(
             "see {}",
             node.prefix.join("logs/error.log").display()
         )),
     )
 }
 
-fn path() -> String {
+fn search_path() -> String {
     std::env::var("PATH")
         .unwrap_or_else(|_| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into())
 }
 
-fn log_file(dir: &Path, name: &str) -> io::Result<File> {
+fn open_log(dir: &Path, name: &str) -> io::Result<File> {
     File::options()
         .create(true)
         .append(true)
         .open(dir.join("log").join(format!("{name}.log")))
 }
 
-fn daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result<Child> {
+fn spawn_daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result<Child> {
     let mut command = Command::new(executable);
     command
         .arg(verb)
@@ -207,27 +228,27 @@ fn daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result
         .spawn()
 }
 
-async fn member(
+async fn supervise_member(
     board: Arc<PidBoard>,
     index: usize,
     executable: PathBuf,
     shutdown: CancellationToken,
 ) {
     let Member { id, config, .. } = board.plan.members[index].clone();
-    let set = |pid| board.set(|p| p.members[index] = pid);
-    keep(
+    let publish_pid = |pid| board.update(|pids| pids.members[index] = pid);
+    keep_running(
         &board.plan,
         &format!("member-{id}"),
         "control-plane",
         &executable,
         &config,
-        set,
+        publish_pid,
         shutdown,
     )
     .await;
 }
 
-async fn agent(
+async fn supervise_agent(
     board: Arc<PidBoard>,
     index: usize,
     executable: PathBuf,
@@ -236,40 +257,41 @@ async fn agent(
     let Node {
         id, agent_config, ..
     } = board.plan.nodes[index].clone();
-    let set = |pid| board.set(|p| p.agents[index] = pid);
-    keep(
+    let publish_pid = |pid| board.update(|pids| pids.agents[index] = pid);
+    keep_running(
         &board.plan,
         &format!("agent-{id}"),
         "node-agent",
         &executable,
         &agent_config,
-        set,
+        publish_pid,
         shutdown,
     )
     .await;
 }
 
-async fn keep(
+/// Runs `kctl VERB --config CONFIG` until `shutdown`, and restarts it if the plan says so.
+async fn keep_running(
     plan: &Plan,
     name: &str,
     verb: &str,
     executable: &Path,
     config: &Path,
-    set: impl Fn(u32),
+    publish_pid: impl Fn(u32),
     shutdown: CancellationToken,
 ) {
     loop {
-        let next = Instant::now() + RESTART;
+        let next_start = Instant::now() + RESTART_INTERVAL;
         let started =
-            log_file(&plan.dir, name).and_then(|log| daemon(executable, verb, config, log));
+            open_log(&plan.dir, name).and_then(|log| spawn_daemon(executable, verb, config, log));
         match started {
             Ok(mut child) => {
-                set(child.id().unwrap_or(0));
+                publish_pid(child.id().unwrap_or(NOT_RUNNING));
                 tokio::select! {
-                    () = shutdown.cancelled() => return end(child).await,
+                    () = shutdown.cancelled() => return terminate(child).await,
                     ended = child.wait() => tracing::info!(name, ?ended, "ended"),
                 }
-                set(0);
+                publish_pid(NOT_RUNNING);
             }
             Err(error) => tracing::warn!(name, %error, "cannot be started"),
         }
@@ -278,27 +300,34 @@ async fn keep(
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep_until(next) => {}
+            () = tokio::time::sleep_until(next_start) => {}
         }
     }
 }
 
-async fn end(mut child: Child) {
-    if let Some(pid) = child
-        .id()
-        .and_then(|p| rustix::process::Pid::from_raw(p as i32))
-    {
-        // A stopped process only handles SIGTERM after SIGCONT.
-        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::CONT);
-        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+fn send_signal(pid: u32, signal: Signal) {
+    if let Some(pid) = Pid::from_raw(pid as i32) {
+        // The process may have exited already.
+        let _ = kill_process(pid, signal);
     }
-    if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
+}
+
+async fn terminate(mut child: Child) {
+    if let Some(pid) = child.id() {
+        // A stopped process only handles SIGTERM after SIGCONT.
+        send_signal(pid, Signal::CONT);
+        send_signal(pid, Signal::TERM);
+    }
+    if tokio::time::timeout(STOP_TIMEOUT, child.wait())
+        .await
+        .is_err()
+    {
         let _gone = child.kill().await;
     }
 }
 
-/// Kong's master by its pid file and its title.
-fn master(prefix: &Path) -> Option<u32> {
+/// The pid in Kong's pid file, if that process still is an nginx master.
+fn master_pid(prefix: &Path) -> Option<u32> {
     let pid: u32 = fs::read_to_string(prefix.join("pids/nginx.pid"))
         .ok()?
         .trim()
@@ -310,27 +339,30 @@ fn master(prefix: &Path) -> Option<u32> {
         .then_some(pid)
 }
 
-async fn kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
+async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
     let node = board.plan.nodes[index].clone();
-    let mut known = 0;
-    let mut next = None;
+    let mut published_pid = NOT_RUNNING;
+    // The earliest time of the next start; `None` before the first start.
+    let mut next_start = None;
     loop {
-        let now = master(&node.prefix).unwrap_or(0);
-        if now != known {
-            board.set(|p| p.kongs[index] = now);
-            known = now;
+        let pid = master_pid(&node.prefix).unwrap_or(NOT_RUNNING);
+        if pid != published_pid {
+            board.update(|pids| pids.kongs[index] = pid);
+            published_pid = pid;
         }
-        if now == 0 && (next.is_none() || board.plan.restart) {
-            if let Some(next) = next {
+
+        let may_start = next_start.is_none() || board.plan.restart;
+        if pid == NOT_RUNNING && may_start {
+            if let Some(next_start) = next_start {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep_until(next) => {}
+                    () = tokio::time::sleep_until(next_start) => {}
                 }
             }
-            next = Some(Instant::now() + RESTART);
+            next_start = Some(Instant::now() + RESTART_INTERVAL);
             // Another process may have started it in the meantime.
-            if master(&node.prefix).is_none()
-                && let Err(fault) = kong_cli(&node, &["start"], &board.plan.dir).await
+            if master_pid(&node.prefix).is_none()
+                && let Err(fault) = run_kong(&node, &["start"], &board.plan.dir).await
             {
                 tracing::warn!(%fault, "Kong does not start");
             }
@@ -338,28 +370,29 @@ async fn kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
         }
         tokio::select! {
             () = shutdown.cancelled() => break,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
-    stop(&node, &board.plan.dir).await;
+    stop_kong(&node, &board.plan.dir).await;
 }
 
-async fn stop(node: &Node, dir: &Path) {
-    let Some(pid) = master(&node.prefix).and_then(|p| rustix::process::Pid::from_raw(p as i32))
-    else {
+/// Runs `kong stop`, and kills the master if that fails or takes too long.
+async fn stop_kong(node: &Node, dir: &Path) {
+    let Some(pid) = master_pid(&node.prefix) else {
         return;
     };
-    let _gone = rustix::process::kill_process(pid, rustix::process::Signal::CONT);
-    let quit = tokio::time::timeout(GRACE, kong_cli(node, &["stop"], dir)).await;
-    if !matches!(quit, Ok(Ok(()))) {
-        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+    send_signal(pid, Signal::CONT);
+    let outcome = tokio::time::timeout(STOP_TIMEOUT, run_kong(node, &["stop"], dir)).await;
+    if !matches!(outcome, Ok(Ok(()))) {
+        send_signal(pid, Signal::KILL);
     }
-    let gone = async {
-        while master(&node.prefix).is_some() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+
+    let exit = async {
+        while master_pid(&node.prefix).is_some() {
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(GRACE, gone).await.is_err() {
-        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+    if tokio::time::timeout(STOP_TIMEOUT, exit).await.is_err() {
+        send_signal(pid, Signal::KILL);
     }
 }

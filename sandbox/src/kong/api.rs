@@ -1,4 +1,5 @@
-//! Kong's Admin API and Status API.
+//! The stand-in's Admin API and Status API: dispatches each request to its handler, and turns the
+//! handler's answer into a response with Kong's headers.
 
 mod body;
 mod config;
@@ -28,41 +29,18 @@ type Answer = Result<(u16, Value), ApiError>;
 const BROKEN_PAGE: &str = "<html>\n<head><title>500 Internal Server Error</title></head>\n<body>\n\
     <center><h1>500 Internal Server Error</h1></center>\n</body>\n</html>\n";
 
+/// Lua's error for each request after the one at which a plugin's `api.lua` threw.
+const REPEATED_LOAD_ERROR: &str = "/usr/local/openresty/lualib/resty/core/base.lua:80: \
+    loop or previous error loading module 'kong.api'";
+
 /// Answers a request to the Admin API.
-pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
-    if !directives::admits(&node.engine.host().conf, "admin", &request.parts.headers) {
+pub async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
+    if !directives::is_request_allowed(&node.engine.host().conf, "admin", &request.parts.headers) {
         return respond(Ok((403, Value::Null)));
     }
     node.adopt_if_due();
     warn_if_unsafe(node, &request);
-    if node.admin.get() == AdminApi::Unloaded {
-        let loaded = node.engine.call::<()>("load_api", ());
-        node.admin.set(if loaded.is_ok() {
-            AdminApi::Loaded
-        } else {
-            AdminApi::Broken
-        });
-        if let Err(error) = loaded {
-            let error = error.to_string();
-            let error = error.trim_start_matches("runtime error: ");
-            log::write(
-                "error",
-                &format!(
-                    "*2 lua entry thread aborted: runtime error: {error}{}",
-                    tail(&request)
-                ),
-            );
-        }
-    } else if node.admin.get() == AdminApi::Broken {
-        log::write(
-            "error",
-            &format!(
-                "*2 lua entry thread aborted: runtime error: /usr/local/openresty/lualib/resty/core/base.lua:80: loop or \
-                 previous error loading module 'kong.api'{}",
-                tail(&request)
-            ),
-        );
-    }
+    load_plugin_routes(node, &request);
     if node.admin.get() == AdminApi::Broken {
         let mut response = Response::new(Body::from(BROKEN_PAGE));
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
@@ -78,7 +56,7 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
     }
 
     let path = request.parts.uri.path().to_owned();
-    if let Some(response) = metrics(node, &request) {
+    if let Some(response) = try_metrics(node, &request) {
         return response;
     }
     let segments: Vec<&str> = path
@@ -95,19 +73,40 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
     respond(answer)
 }
 
+/// Loads the plugins' `api.lua` at a worker's first request. If one throws, the worker's Admin API
+/// stays broken, and each later request logs that.
+fn load_plugin_routes(node: &Node, request: &Incoming) {
+    let error = match node.admin.get() {
+        AdminApi::Loaded => return,
+        AdminApi::Unloaded => {
+            let Err(error) = node.engine.call::<()>("load_api", ()) else {
+                node.admin.set(AdminApi::Loaded);
+                return;
+            };
+            node.admin.set(AdminApi::Broken);
+            error.to_string()
+        }
+        AdminApi::Broken => REPEATED_LOAD_ERROR.to_owned(),
+    };
+    let error = error.trim_start_matches("runtime error: ");
+    let context = log_context(request);
+    log::write(
+        "error",
+        &format!("*2 lua entry thread aborted: runtime error: {error}{context}"),
+    );
+}
+
 /// Answers a request to the Status API.
-pub fn status(node: &Rc<Node>, request: Incoming) -> Response {
+pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
     node.adopt_if_due();
-    if let Some(response) = metrics(node, &request) {
+    if let Some(response) = try_metrics(node, &request) {
         return response;
     }
-    let answer = match (
-        &request.parts.method,
-        request.parts.uri.path().trim_end_matches('/'),
-    ) {
+    let path = request.parts.uri.path().trim_end_matches('/');
+    let answer = match (&request.parts.method, path) {
         (&Method::GET, "/status") => Ok((200, root::status(node))),
         (_, "/status/ready") if !version::since(3, 3, 0) => Err(ApiError::not_found()),
-        (&Method::GET, "/status/ready") => match node.ready() {
+        (&Method::GET, "/status/ready") => match node.check_ready() {
             Ok(()) => Ok((200, json!({"message": "ready"}))),
             Err(reason) => Ok((503, json!({"message": reason}))),
         },
@@ -123,46 +122,52 @@ pub fn status(node: &Rc<Node>, request: Incoming) -> Response {
 }
 
 /// Answers a data plane.
-pub fn cluster(node: &Rc<Node>, request: &Incoming) -> Response {
-    match hybrid::outlet(node, request) {
+pub fn serve_cluster(node: &Rc<Node>, request: &Incoming) -> Response {
+    match hybrid::answer_poll(node, request) {
         Ok(Some(text)) => Response::new(Body::from(text)),
         Ok(None) => respond(Ok((204, Value::Null))),
         Err(error) => respond(Err(error)),
     }
 }
 
-fn metrics(node: &Node, request: &Incoming) -> Option<Response> {
-    let asked = request.parts.method == Method::GET && request.parts.uri.path() == "/metrics";
-    if asked { metrics::answer(node) } else { None }
+/// Answers `GET /metrics`, which both APIs serve. `None` for any other request.
+fn try_metrics(node: &Node, request: &Incoming) -> Option<Response> {
+    let is_scrape = request.parts.method == Method::GET && request.parts.uri.path() == "/metrics";
+    if is_scrape {
+        metrics::answer(node)
+    } else {
+        None
+    }
 }
 
 /// The built-in routes; `None` means that a plugin may know the path.
 fn route(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let method = &request.parts.method;
-    let only = |wanted: Method, answer: &dyn Fn() -> Answer| {
-        if *method == wanted || (*method == Method::HEAD && wanted == Method::GET) {
+    // Calls the handler of a path that allows one method, and answers 405 to the others.
+    let allow_only = |allowed: Method, answer: &dyn Fn() -> Answer| {
+        if *method == allowed || (*method == Method::HEAD && allowed == Method::GET) {
             answer()
         } else {
             Err(ApiError::method_not_allowed())
         }
     };
     Some(match segments {
-        [] => only(Method::GET, &|| root::root(node, request)),
-        ["status"] => only(Method::GET, &|| Ok((200, root::status(node)))),
+        [] => allow_only(Method::GET, &|| root::root(node, request)),
+        ["status"] => allow_only(Method::GET, &|| Ok((200, root::status(node)))),
         ["config"] => config::handle(node, request),
-        ["plugins", "enabled"] => only(Method::GET, &|| root::enabled(node)),
+        ["plugins", "enabled"] => allow_only(Method::GET, &|| root::enabled(node)),
         ["schemas", ..] if !version::since(1, 2, 0) => return None,
         ["schemas", kind, "validate"] => {
-            only(Method::POST, &|| schemas::validate(node, request, kind))
+            allow_only(Method::POST, &|| schemas::validate(node, request, kind))
         }
         ["schemas", "plugins", name] => {
-            only(Method::GET, &|| schemas::plugin(node, "plugins", name))
+            allow_only(Method::GET, &|| schemas::plugin(node, "plugins", name))
         }
         ["plugins", "schema", name] => {
-            only(Method::GET, &|| schemas::plugin(node, "configs", name))
+            allow_only(Method::GET, &|| schemas::plugin(node, "configs", name))
         }
-        ["schemas", name] => only(Method::GET, &|| schemas::entity(node, name)),
-        ["clustering", "data-planes"] => only(Method::GET, &|| {
+        ["schemas", name] => allow_only(Method::GET, &|| schemas::entity(node, name)),
+        ["clustering", "data-planes"] => allow_only(Method::GET, &|| {
             hybrid::data_planes(node, &crud::page_query(request))
         }),
         ["workspaces", rest @ ..] => return workspaces::handle(request, rest),
@@ -180,8 +185,8 @@ fn respond(answer: Answer) -> Response {
 
 /// A JSON response with the headers Kong adds.
 pub fn json_response(status: u16, body: &Value) -> Response {
-    let empty = matches!(status, 204 | 304);
-    let mut response = Response::new(if empty {
+    let is_bodiless = matches!(status, 204 | 304);
+    let mut response = Response::new(if is_bodiless {
         Body::empty()
     } else {
         Body::from(body.to_string())
@@ -189,7 +194,7 @@ pub fn json_response(status: u16, body: &Value) -> Response {
     *response.status_mut() =
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let headers = response.headers_mut();
-    if !empty {
+    if !is_bodiless {
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/json; charset=utf-8"),
@@ -206,6 +211,7 @@ pub fn json_response(status: u16, body: &Value) -> Response {
     response
 }
 
+/// Logs Kong's alert about a request to a worker whose initialisation failed.
 fn warn_if_unsafe(node: &Node, request: &Incoming) {
     if let Some(error) = node.init_error.borrow().as_ref() {
         log::write(
@@ -213,20 +219,15 @@ fn warn_if_unsafe(node: &Node, request: &Incoming) {
             &format!(
                 "*2 [lua] init.lua:1874: admin_content(): unsafe request processing due to earlier initialization errors; \
                  this node must be restarted ({error}){}",
-                tail(request)
+                log_context(request)
             ),
         );
     }
 }
 
 /// What nginx appends to a line about a request.
-fn tail(request: &Incoming) -> String {
-    let host = request
-        .parts
-        .headers
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok())
-        .unwrap_or_default();
+fn log_context(request: &Incoming) -> String {
+    let host = request.host();
     format!(
         ", client: {}, server: kong_admin, request: \"{} {} HTTP/1.1\", host: \"{host}\"",
         request.peer.ip(),

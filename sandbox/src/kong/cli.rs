@@ -1,4 +1,5 @@
-//! The `kong` command line.
+//! The stand-in's `kong` command line: runs a command, and reports its outcome with Kong's texts
+//! and exit codes. Only the commands of the simulated version exist.
 
 mod ancient;
 mod args;
@@ -43,7 +44,7 @@ Options:
 
 /// The usage text of the simulated version.
 fn usage() -> String {
-    let lacks = |line: &str| match line {
+    let is_later_command = |line: &str| match line {
         " drain" => !version::since(3, 9, 0),
         " vault" => !version::since(2, 8, 0),
         " hybrid" => !version::since(2, 0, 0),
@@ -53,12 +54,12 @@ fn usage() -> String {
     };
     USAGE
         .lines()
-        .filter(|line| !lacks(line))
+        .filter(|line| !is_later_command(line))
         .collect::<Vec<_>>()
         .join("\n")
 }
 
-/// What a command printed and how it ended; the text is written in one go at the end, as Kong's is.
+/// The lines that a command prints. As in Kong, they are buffered until the command ends.
 #[derive(Debug, Default)]
 pub struct Output {
     lines: Vec<String>,
@@ -67,13 +68,13 @@ pub struct Output {
 }
 
 impl Output {
-    /// A line for stdout.
-    pub fn say(&mut self, line: impl Into<String>) {
+    /// Adds a line for stdout.
+    pub fn print(&mut self, line: impl Into<String>) {
         self.lines.push(line.into());
     }
 
-    /// A line that Kong's first process prints, which comes last because its output is flushed last.
-    pub fn say_last(&mut self, line: String) {
+    /// Sets the line of Kong's first process. It comes last, because that process flushes last.
+    pub fn print_last(&mut self, line: String) {
         self.trailer = Some(line);
     }
 }
@@ -81,7 +82,7 @@ impl Output {
 /// How a command failed.
 #[derive(Debug)]
 pub enum CommandError {
-    /// `Error: …` and the hint at `--v`.
+    /// Printed as `Error: …`, followed by the advice to use `--v`.
     Error(String),
     /// Already reported, or text that goes to stderr unchanged.
     Plain(String),
@@ -105,7 +106,7 @@ type Outcome = Result<(), CommandError>;
 
 /// Runs a command line without the program's name.
 pub fn main(words: Vec<String>) -> ExitCode {
-    if version::is_ancient() {
+    if version::is_before_0_9() {
         return ancient::main(&words);
     }
     let mut words = words.into_iter();
@@ -132,6 +133,7 @@ pub fn main(words: Vec<String>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let mut output = Output::default();
     let args = match args::parse(words) {
         Ok(args) => args,
@@ -140,7 +142,7 @@ pub fn main(words: Vec<String>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    verbose::versions(&args);
+    verbose::print_versions(&args);
     let outcome = run(&args, &mut output);
     for line in output.lines.iter().chain(&output.trailer) {
         // `version` prints a result, not a message.
@@ -150,6 +152,11 @@ pub fn main(words: Vec<String>) -> ExitCode {
             println!("{line}");
         }
     }
+    report(outcome)
+}
+
+/// Prints the error of a command, if it has one, and returns its exit code.
+fn report(outcome: Outcome) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandError::Error(message)) => {

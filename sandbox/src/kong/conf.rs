@@ -1,4 +1,7 @@
-//! Kong's configuration as its command line computes it: defaults, file, environment, arguments.
+//! Computes Kong's configuration as its command line does.
+//!
+//! The defaults are overridden by the file, then by `KONG_*` variables, then by arguments. The
+//! result is validated, and completed with the settings that Kong derives from others.
 
 mod certificates;
 mod defaults;
@@ -38,15 +41,18 @@ pub struct Sources<'a> {
     pub prefix: Option<&'a Path>,
 }
 
+/// The text of each setting, by its name in `kong.conf`.
+type Settings = BTreeMap<String, String>;
+
 /// A complete configuration.
 #[derive(Debug, Clone)]
 pub struct Conf {
-    values: BTreeMap<String, String>,
+    values: Settings,
     /// Listeners by setting: `proxy_listen`, `admin_listen`, `status_listen`, …
     listeners: BTreeMap<&'static str, Vec<Listener>>,
 }
 
-const LISTENS: [&str; 6] = [
+const LISTEN_SETTINGS: [&str; 6] = [
     "proxy_listen",
     "admin_listen",
     "status_listen",
@@ -65,7 +71,7 @@ impl Conf {
         let mut values = defaults();
         if let Some(text) = sources.text {
             for (key, value) in grammar::parse(text) {
-                set(&mut values, key, value);
+                set_if_known(&mut values, key, value);
             }
         }
         if sources.environment {
@@ -73,7 +79,7 @@ impl Conf {
                 let Some(key) = key.strip_prefix("KONG_") else {
                     continue;
                 };
-                set(&mut values, key.to_ascii_lowercase(), value);
+                set_if_known(&mut values, key.to_ascii_lowercase(), value);
             }
         }
         if let Some(prefix) = sources.prefix {
@@ -82,8 +88,8 @@ impl Conf {
         Self::complete(values)
     }
 
-    /// The file of a Kong before 0.9; nothing else counts for it.
-    pub fn of_yaml(text: &str) -> Result<Self, Vec<String>> {
+    /// Reads the YAML file of a Kong before 0.9, which ignores variables and arguments.
+    pub fn from_yaml(text: &str) -> Result<Self, Vec<String>> {
         let mut values = defaults();
         values.extend(yaml::parse(text).map_err(|error| vec![error])?);
         Self::complete(values)
@@ -97,81 +103,17 @@ impl Conf {
         })
     }
 
-    fn complete(mut values: BTreeMap<String, String>) -> Result<Self, Vec<String>> {
+    /// Validates the merged settings and adds the derived ones. Collects all errors, as Kong does.
+    fn complete(mut values: Settings) -> Result<Self, Vec<String>> {
         let mut errors = Vec::new();
-        // An empty list stays only where it overrides a default.
-        let usual = defaults();
-        values.retain(|key, value| {
-            !value.is_empty() || (kind(key) == Some(Kind::List) && usual.contains_key(key))
-        });
-        for (key, value) in &mut values {
-            match kind(key) {
-                Some(Kind::Bool) => match value.to_ascii_lowercase().as_str() {
-                    "on" | "true" => *value = "true".to_owned(),
-                    "off" | "false" => *value = "false".to_owned(),
-                    _ => errors.push(format!("{key} is not a boolean: '{value}'")),
-                },
-                Some(Kind::Number) if value.parse::<f64>().is_err() => {
-                    errors.push(format!("{key} is not a number: '{value}'"));
-                }
-                Some(Kind::List) => *value = grammar::items(value).join(","),
-                _ => {}
-            }
-        }
-        choice(&values, "log_level", &LOG_LEVELS, &mut errors);
-        let databases: &[&str] = if version::since(1, 1, 0) {
-            &["postgres", "off"]
-        } else {
-            &["postgres"]
-        };
-        choice(&values, "database", databases, &mut errors);
-        choice(
-            &values,
-            "role",
-            &["data_plane", "control_plane", "traditional"],
-            &mut errors,
-        );
-        choice(
-            &values,
-            "router_flavor",
-            &["traditional", "traditional_compatible", "expressions"],
-            &mut errors,
-        );
-
+        drop_empty_values(&mut values);
+        normalize_values(&mut values, &mut errors);
+        check_choices(&values, &mut errors);
         roles::apply(&mut values, &mut errors);
-        let prefix = values.get("prefix").map(PathBuf::from).unwrap_or_default();
-        let prefix = std::path::absolute(&prefix).unwrap_or(prefix);
-        let prefix = prefix.display().to_string();
-        values.insert("prefix".to_owned(), prefix.clone());
-        for (key, path) in defaults::DERIVED_PATHS {
-            values.insert((*key).to_owned(), path.replace("{}", &prefix));
-        }
-        let mut listeners = BTreeMap::new();
-        for key in LISTENS {
-            match listen::parse(key, values.get(key).map_or("off", String::as_str)) {
-                Ok(parsed) => {
-                    let ssl = parsed.iter().any(|listener| listener.ssl);
-                    let flag = key
-                        .replace("_listen", "_ssl_enabled")
-                        .replace("stream_", "stream_proxy_");
-                    if key != "cluster_listen" {
-                        values.insert(flag, ssl.to_string());
-                    }
-                    listeners.insert(key, parsed);
-                }
-                Err(error) => errors.push(error),
-            }
-        }
-        for (derived, from) in [
-            ("nginx_main_worker_processes", "nginx_worker_processes"),
-            ("nginx_main_daemon", "nginx_daemon"),
-            ("nginx_main_user", "nginx_user"),
-        ] {
-            if let (None, Some(value)) = (values.get(derived), values.get(from)) {
-                let value = value.clone();
-                values.insert(derived.to_owned(), value);
-            }
-        }
+        derive_paths(&mut values);
+        let listeners = parse_listeners(&mut values, &mut errors);
+        resolve_aliases(&mut values);
+
         if errors.is_empty() {
             Ok(Self { values, listeners })
         } else {
@@ -214,12 +156,19 @@ impl Conf {
         self.listeners.get(key).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether the plugin is among [`Self::loaded_plugins`].
+    pub fn has_plugin(&self, plugin: &str) -> bool {
+        self.loaded_plugins().iter().any(|name| name == plugin)
+    }
+
     /// The names in `plugins`, with `bundled` spelled out. `off` first means none at all, elsewhere it is skipped.
     pub fn loaded_plugins(&self) -> Vec<String> {
-        let mut items = match (version::since(0, 14, 0), version::since(0, 6, 0)) {
-            (true, _) => grammar::items(self.text("plugins")),
-            (false, true) => vec!["bundled".to_owned()],
-            (false, false) => Vec::new(),
+        let mut items = if version::since(0, 14, 0) {
+            grammar::items(self.text("plugins"))
+        } else if version::since(0, 6, 0) {
+            vec!["bundled".to_owned()]
+        } else {
+            Vec::new()
         };
         if items.first().is_some_and(|item| item == "off") {
             items.clear();
@@ -227,6 +176,7 @@ impl Conf {
         if !version::since(1, 0, 0) {
             items.extend(grammar::items(self.text("custom_plugins")));
         }
+
         let mut seen = BTreeSet::new();
         let mut names = Vec::new();
         for item in items {
@@ -252,18 +202,108 @@ impl Conf {
     }
 }
 
-fn set(values: &mut BTreeMap<String, String>, key: String, value: String) {
-    let dynamic = ["nginx_", "pluginserver_", "vault_"]
+/// Drops settings without a value. An empty list stays where it overrides a default.
+fn drop_empty_values(values: &mut Settings) {
+    let defaults = defaults();
+    values.retain(|key, value| {
+        !value.is_empty() || (kind(key) == Some(Kind::List) && defaults.contains_key(key))
+    });
+}
+
+/// Checks each value against its type, and rewrites booleans and lists in one spelling.
+fn normalize_values(values: &mut Settings, errors: &mut Vec<String>) {
+    for (key, value) in values {
+        match kind(key) {
+            Some(Kind::Bool) => match value.to_ascii_lowercase().as_str() {
+                "on" | "true" => *value = "true".to_owned(),
+                "off" | "false" => *value = "false".to_owned(),
+                _ => errors.push(format!("{key} is not a boolean: '{value}'")),
+            },
+            Some(Kind::Number) if value.parse::<f64>().is_err() => {
+                errors.push(format!("{key} is not a number: '{value}'"));
+            }
+            Some(Kind::List) => *value = grammar::items(value).join(","),
+            _ => {}
+        }
+    }
+}
+
+/// Checks the settings that allow only a few values.
+fn check_choices(values: &Settings, errors: &mut Vec<String>) {
+    let databases: &[&str] = if version::since(1, 1, 0) {
+        &["postgres", "off"]
+    } else {
+        &["postgres"]
+    };
+    let roles = ["data_plane", "control_plane", "traditional"];
+    let router_flavors = ["traditional", "traditional_compatible", "expressions"];
+    check_choice(values, "log_level", &LOG_LEVELS, errors);
+    check_choice(values, "database", databases, errors);
+    check_choice(values, "role", &roles, errors);
+    check_choice(values, "router_flavor", &router_flavors, errors);
+}
+
+/// Makes the prefix absolute, and adds the paths below it.
+fn derive_paths(values: &mut Settings) {
+    let prefix = values.get("prefix").map(PathBuf::from).unwrap_or_default();
+    let prefix = std::path::absolute(&prefix).unwrap_or(prefix);
+    let prefix = prefix.display().to_string();
+    values.insert("prefix".to_owned(), prefix.clone());
+    for (key, path) in defaults::DERIVED_PATHS {
+        values.insert((*key).to_owned(), path.replace("{}", &prefix));
+    }
+}
+
+/// Parses the `*_listen` settings, and derives `*_ssl_enabled` from them.
+fn parse_listeners(
+    values: &mut Settings,
+    errors: &mut Vec<String>,
+) -> BTreeMap<&'static str, Vec<Listener>> {
+    let mut by_setting = BTreeMap::new();
+    for key in LISTEN_SETTINGS {
+        match listen::parse(key, values.get(key).map_or("off", String::as_str)) {
+            Ok(listeners) => {
+                if key != "cluster_listen" {
+                    let has_ssl = listeners.iter().any(|listener| listener.ssl);
+                    let ssl_key = key
+                        .replace("_listen", "_ssl_enabled")
+                        .replace("stream_", "stream_proxy_");
+                    values.insert(ssl_key, has_ssl.to_string());
+                }
+                by_setting.insert(key, listeners);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    by_setting
+}
+
+/// Fills unset `nginx_main_*` settings from their aliases.
+fn resolve_aliases(values: &mut Settings) {
+    for (key, alias) in [
+        ("nginx_main_worker_processes", "nginx_worker_processes"),
+        ("nginx_main_daemon", "nginx_daemon"),
+        ("nginx_main_user", "nginx_user"),
+    ] {
+        if let Some(value) = values.get(alias).cloned() {
+            values.entry(key.to_owned()).or_insert(value);
+        }
+    }
+}
+
+/// Stores a setting. Kong ignores unknown keys, except in the families whose names users choose.
+fn set_if_known(values: &mut Settings, key: String, value: String) {
+    let is_dynamic = ["nginx_", "pluginserver_", "vault_"]
         .iter()
         .any(|family| key.starts_with(family));
-    if dynamic || kind(&key).is_some() {
+    if is_dynamic || kind(&key).is_some() {
         values.insert(key, value);
     }
 }
 
 /// The settings without a configuration file.
-fn defaults() -> BTreeMap<String, String> {
-    let mut values: BTreeMap<String, String> = defaults::DEFAULTS
+fn defaults() -> Settings {
+    let mut values: Settings = defaults::DEFAULTS
         .iter()
         .filter(|(key, ..)| kind(key).is_some())
         .map(|(key, _, value)| ((*key).to_owned(), (*value).to_owned()))
@@ -283,6 +323,7 @@ fn defaults() -> BTreeMap<String, String> {
     values
 }
 
+/// The type of a setting. `None` if the simulated version does not know it.
 fn kind(key: &str) -> Option<Kind> {
     // Settings that not all versions have.
     match key {
@@ -305,12 +346,7 @@ fn kind(key: &str) -> Option<Kind> {
     })
 }
 
-fn choice(
-    values: &BTreeMap<String, String>,
-    key: &str,
-    allowed: &[&str],
-    errors: &mut Vec<String>,
-) {
+fn check_choice(values: &Settings, key: &str, allowed: &[&str], errors: &mut Vec<String>) {
     if let Some(value) = values.get(key)
         && !allowed.contains(&value.as_str())
     {

@@ -56,7 +56,7 @@ pub struct Data {
     pub migrations: MigrationRecord,
 }
 
-/// Migrations of plugins that have run, and those of which a second part is left.
+/// Migrations of plugins that are complete, and those that wait for `kong migrations finish`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MigrationRecord {
     pub executed: migrations::Names,
@@ -106,15 +106,22 @@ impl Data {
 }
 
 /// Identifies a state of the file without reading it.
-type Stamp = (u64, i64, i64, u64);
+#[derive(Debug, PartialEq, Eq)]
+struct FileStamp {
+    inode: u64,
+    modified_secs: i64,
+    modified_nanos: i64,
+    size: u64,
+}
 
 /// Access to one datastore.
 #[derive(Debug)]
 pub struct Store {
-    /// The data; absent while nothing was written.
+    /// The JSON file. `None` if `pg_host` is no absolute path, which counts as an unreachable database.
     path: Option<PathBuf>,
     shared: bool,
-    cache: RefCell<Option<(Stamp, Rc<Data>)>>,
+    /// The data that was read last. It is reused while the file is unchanged.
+    cache: RefCell<Option<(FileStamp, Rc<Data>)>>,
 }
 
 impl Store {
@@ -150,7 +157,7 @@ impl Store {
     }
 
     /// Whether the database answers.
-    pub fn reachable(&self) -> bool {
+    pub fn is_reachable(&self) -> bool {
         self.path
             .as_ref()
             .and_then(|path| path.parent())
@@ -162,18 +169,24 @@ impl Store {
         let path = self.path()?;
         let file = match File::open(path) {
             Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.reachable() => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.is_reachable() => {
                 return Ok(Rc::new(Data::default()));
             }
             Err(error) => return Err(error),
         };
         let meta = file.metadata()?;
-        let stamp = (meta.ino(), meta.mtime(), meta.mtime_nsec(), meta.len());
-        if let Some((known, data)) = self.cache.borrow().as_ref()
-            && *known == stamp
+        let stamp = FileStamp {
+            inode: meta.ino(),
+            modified_secs: meta.mtime(),
+            modified_nanos: meta.mtime_nsec(),
+            size: meta.len(),
+        };
+        if let Some((cached_stamp, data)) = self.cache.borrow().as_ref()
+            && *cached_stamp == stamp
         {
             return Ok(Rc::clone(data));
         }
+
         let data: Data = if meta.len() == 0 {
             Data::default()
         } else {
@@ -197,14 +210,17 @@ impl Store {
             .open(path.with_extension("lock"))
             .map_err(E::from)?;
         lock.lock().map_err(E::from)?;
+
         let mut data = (*self.read()?).clone();
         let result = change(&mut data)?;
         data.version += 1;
+
+        // Readers take no lock, so the file is replaced atomically.
         let text = serde_json::to_vec(&data).map_err(|error| E::from(io::Error::other(error)))?;
-        let scratch = path.with_extension(format!("new-{}", std::process::id()));
-        let mut file = File::create(&scratch).map_err(E::from)?;
+        let temporary = path.with_extension(format!("new-{}", std::process::id()));
+        let mut file = File::create(&temporary).map_err(E::from)?;
         file.write_all(&text).map_err(E::from)?;
-        std::fs::rename(&scratch, path).map_err(E::from)?;
+        std::fs::rename(&temporary, path).map_err(E::from)?;
         Ok(result)
     }
 

@@ -1,10 +1,14 @@
-//! The nginx directives that may be injected through `nginx_<block>_<directive>` settings.
+//! Handles the nginx directives that `nginx_<block>_<directive>` settings inject.
+//!
+//! The stand-in rejects unknown directives as `nginx -t` would. It also reads shared dictionaries
+//! and a simple check of a header from them.
 
 use std::path::Path;
 
 use crate::kong::conf::Conf;
 use crate::kong::template;
 
+/// The blocks of nginx.conf that take injected directives.
 const BLOCKS: [&str; 13] = [
     "main",
     "events",
@@ -22,7 +26,7 @@ const BLOCKS: [&str; 13] = [
 ];
 
 /// Kong's own settings with names that look like injected directives.
-const OWN: [&str; 9] = [
+const KONG_SETTINGS: [&str; 9] = [
     "conf",
     "kong_conf",
     "pid",
@@ -35,7 +39,7 @@ const OWN: [&str; 9] = [
 ];
 
 /// Prefixes of the directives nginx, OpenResty and Kong's modules know.
-const KNOWN: &[&str] = &[
+const KNOWN_PREFIXES: &[&str] = &[
     "absolute_redirect",
     "accept_mutex",
     "access_log",
@@ -139,28 +143,25 @@ const KNOWN: &[&str] = &[
     "cache_config",
 ];
 
-/// Names of the dictionaries that `nginx_http_lua_shared_dict` creates: its value defines the first, and directives
-/// behind a semicolon define others. Then those of a custom template.
+/// Names of the shared dictionaries that `nginx_http_lua_shared_dict` and a custom template create.
+///
+/// The setting can define several, as in `first 1m; lua_shared_dict second 1m`.
 pub fn shared_dicts(conf: &Conf) -> Vec<String> {
-    let value = conf.text("nginx_http_lua_shared_dict");
-    let name = |(at, part): (usize, &str)| {
-        let part = part.trim();
-        let made = if at == 0 {
-            part
-        } else {
-            part.strip_prefix("lua_shared_dict ")?
-        };
-        made.split_whitespace().next().map(str::to_owned)
-    };
-    value
+    let directives = format!(
+        "lua_shared_dict {}",
+        conf.text("nginx_http_lua_shared_dict")
+    );
+    directives
         .split(';')
-        .enumerate()
-        .filter_map(name)
+        .filter_map(|directive| directive.trim().strip_prefix("lua_shared_dict "))
+        .filter_map(|arguments| arguments.split_whitespace().next())
+        .map(str::to_owned)
         .chain(template::shared_dicts(conf))
         .collect()
 }
 
-/// The complaint of `nginx -t` about the first injected directive that nginx does not know.
+/// Checks the injected directives. Fails with the message of `nginx -t` for an unknown directive or
+/// a missing include.
 pub fn check(conf: &Conf) -> Result<(), String> {
     for (key, value) in conf.settings() {
         let Some(rest) = key.strip_prefix("nginx_") else {
@@ -169,10 +170,13 @@ pub fn check(conf: &Conf) -> Result<(), String> {
         let Some((block, directive)) = rest.split_once('_') else {
             continue;
         };
-        if OWN.contains(&rest) || !BLOCKS.contains(&block) {
+        if KONG_SETTINGS.contains(&rest) || !BLOCKS.contains(&block) {
             continue;
         }
-        if !KNOWN.iter().any(|known| directive.starts_with(known)) {
+        if !KNOWN_PREFIXES
+            .iter()
+            .any(|known| directive.starts_with(known))
+        {
             return Err(format!(
                 "unknown directive \"{directive}\" in {}/nginx-kong.conf:94",
                 conf.text("prefix")
@@ -193,23 +197,21 @@ pub fn check(conf: &Conf) -> Result<(), String> {
 }
 
 /// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server `block`.
-pub fn admits(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
+pub fn is_request_allowed(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
     let family = format!("nginx_{block}_");
-    let values = conf
-        .settings()
+    conf.settings()
         .filter(|(key, _)| key.starts_with(&family))
-        .map(|(_, value)| value);
-    let mut demands = values.filter_map(|value| {
-        value
-            .split_once("if ($http_")?
-            .1
-            .split_once(')')?
-            .0
-            .split_once(" != ")
-    });
-    demands.all(|(name, wanted)| {
-        headers
-            .get(name.replace('_', "-"))
-            .is_some_and(|sent| sent == wanted)
-    })
+        .filter_map(|(_, value)| required_header(value))
+        .all(|(name, expected)| {
+            headers
+                .get(name.replace('_', "-"))
+                .is_some_and(|actual| actual == expected)
+        })
+}
+
+/// Extracts the name and the value from `if ($http_NAME != VALUE)`.
+fn required_header(directives: &str) -> Option<(&str, &str)> {
+    let (_, rest) = directives.split_once("if ($http_")?;
+    let (condition, _) = rest.split_once(')')?;
+    condition.split_once(" != ")
 }

@@ -1,4 +1,5 @@
-//! What Kong Enterprise demands: a licence, and a token for its Admin API. This follows its manual, not a recording.
+//! Simulates two checks of Kong Enterprise: its licence, and the token for its Admin API. They follow
+//! Kong's manual, not a recording of a real Kong.
 
 use http::HeaderMap;
 use serde_json::json;
@@ -7,7 +8,7 @@ use super::conf::Conf;
 use super::db::ApiError;
 use super::version;
 
-/// Its settings that the stand-in knows.
+/// The settings of Kong Enterprise that the stand-in knows.
 pub const SETTINGS: [&str; 4] = [
     "enforce_rbac",
     "rbac_auth_header",
@@ -17,12 +18,12 @@ pub const SETTINGS: [&str; 4] = [
 
 /// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring one. Any text is a licence.
 pub fn check_licence(conf: &Conf) -> Result<(), String> {
-    let is_alone = !conf.has_database() && conf.text("role") == "traditional";
-    let has_one = conf
+    let is_standalone = !conf.has_database() && conf.text("role") == "traditional";
+    let has_licence = conf
         .get("license_data")
         .or(conf.get("license_path"))
         .is_some();
-    if version::is_enterprise() && version::since(3, 10, 0) && is_alone && !has_one {
+    if version::is_enterprise() && version::since(3, 10, 0) && is_standalone && !has_licence {
         return Err(
             "nginx: [alert] Error validating Kong license: license path environment variable not set".into(),
         );

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::kong::node::Node;
 
-pub use control::{data_planes, outlet};
-pub use data::follow;
+pub use control::{answer_poll, data_planes};
+pub use data::follow_control_plane;
 
 /// The path that data planes poll, on the control plane's `cluster_listen`.
 const OUTLET: &str = "/v1/outlet";
@@ -32,13 +32,12 @@ struct Hello {
 }
 
 /// Versions of the plugins that a node has loaded.
-fn loaded(node: &Node) -> Option<BTreeMap<String, String>> {
+fn plugin_versions(node: &Node) -> Option<BTreeMap<String, String>> {
+    let plugins = node.engine.loaded_plugins().ok()?;
     Some(
-        node.engine
-            .available()
-            .ok()?
+        plugins
             .into_iter()
-            .map(|(name, version, _)| (name, version))
+            .map(|plugin| (plugin.name, plugin.version))
             .collect(),
     )
 }

@@ -1,4 +1,4 @@
-//! nginx's error log, and the access log of the proxy.
+//! Writes the stand-in's error log and the access log of its proxy, in nginx's formats.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -7,16 +7,20 @@ use std::sync::Mutex;
 
 use jiff::Zoned;
 
-/// Severities from loudest to quietest, as nginx numbers them.
+/// The log levels, the most severe first.
 const LEVELS: [&str; 8] = [
     "emerg", "alert", "crit", "error", "warn", "notice", "info", "debug",
 ];
+/// Positions in [`LEVELS`], which stand for an unknown level.
+const ERROR: usize = 3;
+const NOTICE: usize = 5;
 
 /// The process's log, inherited over forks; lines go out in one write each.
-static SINK: Mutex<Option<Sink>> = Mutex::new(None);
+static ERROR_LOG: Mutex<Option<Sink>> = Mutex::new(None);
 
 struct Sink {
     file: File,
+    /// The position in [`LEVELS`] of the least severe level that is written.
     threshold: usize,
 }
 
@@ -29,11 +33,14 @@ pub fn path(prefix: &Path, setting: &str) -> PathBuf {
     })
 }
 
-/// Opens the log of a node and keeps everything at `level` or louder.
+/// Opens the error log, for messages at `level` or a more severe one.
 pub fn open(path: &Path, level: &str) -> std::io::Result<()> {
     let file = OpenOptions::new().create(true).append(true).open(path)?;
-    let threshold = LEVELS.iter().position(|known| *known == level).unwrap_or(5);
-    if let Ok(mut sink) = SINK.lock() {
+    let threshold = LEVELS
+        .iter()
+        .position(|known| *known == level)
+        .unwrap_or(NOTICE);
+    if let Ok(mut sink) = ERROR_LOG.lock() {
         *sink = Some(Sink { file, threshold });
     }
     Ok(())
@@ -41,8 +48,13 @@ pub fn open(path: &Path, level: &str) -> std::io::Result<()> {
 
 /// Writes one line: time, level, pid, message. Without an open log it is dropped.
 pub fn write(level: &str, message: &str) {
-    let rank = LEVELS.iter().position(|known| *known == level).unwrap_or(3);
-    let Ok(mut sink) = SINK.lock() else { return };
+    let rank = LEVELS
+        .iter()
+        .position(|known| *known == level)
+        .unwrap_or(ERROR);
+    let Ok(mut sink) = ERROR_LOG.lock() else {
+        return;
+    };
     let Some(sink) = sink.as_mut() else { return };
     if rank <= sink.threshold {
         let line = format!(
@@ -55,7 +67,7 @@ pub fn write(level: &str, message: &str) {
     }
 }
 
-static ACCESS: Mutex<Option<File>> = Mutex::new(None);
+static ACCESS_LOG: Mutex<Option<File>> = Mutex::new(None);
 
 /// Opens the file that `proxy_access_log` names.
 pub fn open_access(prefix: &Path, setting: &str) {
@@ -63,7 +75,7 @@ pub fn open_access(prefix: &Path, setting: &str) {
         .split_whitespace()
         .next()
         .filter(|name| *name != "off" && !name.starts_with("syslog:"));
-    if let Ok(mut access) = ACCESS.lock() {
+    if let Ok(mut access) = ACCESS_LOG.lock() {
         *access = name.and_then(|name| {
             OpenOptions::new()
                 .create(true)
@@ -76,7 +88,7 @@ pub fn open_access(prefix: &Path, setting: &str) {
 
 /// Logs one request to the proxy.
 pub fn access(client: std::net::IpAddr, request: &str, status: u16) {
-    let Ok(mut access) = ACCESS.lock() else {
+    let Ok(mut access) = ACCESS_LOG.lock() else {
         return;
     };
     let Some(file) = access.as_mut() else { return };

@@ -1,4 +1,10 @@
 //! Runs plugins in a LuaJIT with a simulated environment of Kong.
+//!
+//! An [`Engine`] is one VM. It loads the *prelude* (`lua/prelude/*.lua`), which imitates `ngx`, the
+//! PDK and Kong's plugin loader. The prelude calls back into Rust through the [`host`] functions,
+//! which share the state in [`Host`].
+//!
+//! Request phases run as coroutines, so that `ngx.sleep` yields to Rust and blocks no worker.
 
 mod entities;
 pub mod host;
@@ -33,6 +39,21 @@ end)
 coroutine.resume(co)
 return failure and (failure:gsub("\n\t%[C%]: in function 'xpcall'\n\tguard:%d+: in function <guard:%d+>", ""))
 "#;
+
+/// Runs `kong config parse` through the same Lua frames as Kong's command line. Returns its error.
+const CONFIG_PARSE: &str = "\
+local load, worker = ...
+local failure
+local inline_gen = load('command_line')(load('cmd_init')(), function(err)
+failure = tostring(err):match('^.-:.-: (.*)$') or tostring(err)
+end)
+local co = coroutine.create(worker(inline_gen))
+local ok, err = coroutine.resume(co)
+if not ok and not failure then failure = tostring(err) end
+return failure";
+
+/// Limits `ngx.sleep`, so that its argument fits a `Duration`.
+const MAX_SLEEP_SECS: f64 = 86_400.0;
 
 /// Where a VM runs, which decides what Kong's own interfaces answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +120,15 @@ pub struct Engine {
     load_source: Function,
 }
 
+/// A plugin that a VM has loaded.
+#[derive(Debug)]
+pub struct LoadedPlugin {
+    pub name: String,
+    /// The handler's `VERSION`, as Kong normalises it.
+    pub version: String,
+    pub priority: f64,
+}
+
 /// How a coroutine of a phase stopped.
 #[derive(Debug)]
 pub enum CoroutineStop {
@@ -149,18 +179,10 @@ impl Engine {
 
     /// Runs Kong's init phase. The error is the text that nginx prints after `init_by_lua error: `.
     pub fn init_by_lua(&self) -> Result<(), String> {
-        // The prometheus plugin adds a shared dictionary, which moves the block down by a line.
-        let line = if self
-            .host
-            .conf
-            .loaded_plugins()
-            .iter()
-            .any(|name| name == "prometheus")
-        {
-            44
-        } else {
-            43
-        };
+        // Tracebacks name the block's line in nginx-kong.conf. The prometheus plugin adds a shared
+        // dictionary, which moves the block down by a line.
+        let has_prometheus = self.host.conf.has_plugin("prometheus");
+        let line = if has_prometheus { 44 } else { 43 };
         let run = || -> mlua::Result<Option<String>> {
             let (_, text) = sources::find("init_by_lua").unwrap_or_default();
             let main = self
@@ -171,27 +193,15 @@ impl Engine {
             let guarded: Function = self.lua.load(GUARD).set_name("=guard").into_function()?;
             guarded.call(main)
         };
-        match run() {
-            Ok(None) => Ok(()),
-            Ok(Some(error)) => Err(error),
-            Err(error) => Err(error.to_string()),
-        }
+        flatten_failure(run())
     }
 
     /// Runs `kong config parse`; the error is what the command prints after `Error: `.
     pub fn config_parse(&self) -> Result<(), String> {
         let run = || -> mlua::Result<Option<String>> {
-            let guarded: Function = self
-                .lua
-                .load(
-                    "local load, worker = ...\nlocal failure\n\
-                     local inline_gen = load('command_line')(load('cmd_init')(), function(err)\n\
-                     failure = tostring(err):match('^.-:.-: (.*)$') or tostring(err)\nend)\n\
-                     local co = coroutine.create(worker(inline_gen))\nlocal ok, err = coroutine.resume(co)\n\
-                     if not ok and not failure then failure = tostring(err) end\nreturn failure",
-                )
-                .into_function()?;
+            let guarded: Function = self.lua.load(CONFIG_PARSE).into_function()?;
             let (chunk, text) = sources::find("cmd_worker").unwrap_or_default();
+            // The line of nginx.conf that Kong's tracebacks name.
             let line = if self.host.conf.has_database() {
                 "154"
             } else {
@@ -204,11 +214,7 @@ impl Engine {
                 .into_function()?;
             guarded.call((&self.load_source, worker))
         };
-        match run() {
-            Ok(None) => Ok(()),
-            Ok(Some(error)) => Err(error),
-            Err(error) => Err(error.to_string()),
-        }
+        flatten_failure(run())
     }
 
     /// A function of the prelude's runtime.
@@ -217,18 +223,18 @@ impl Engine {
         require.call::<Table>("kong.standin.runtime")?.get(name)
     }
 
-    /// Loaded plugins: name, version as Kong cleans it, priority.
-    pub fn available(&self) -> mlua::Result<Vec<(String, String, f64)>> {
+    /// Lists the loaded plugins.
+    pub fn loaded_plugins(&self) -> mlua::Result<Vec<LoadedPlugin>> {
         let list: Vec<Table> = self.runtime("available")?.call(())?;
         list.into_iter()
             .map(|entry| {
-                // A VERSION that passed the loader always cleans; `scm` never gets here.
+                // The loader rejects a VERSION that cannot be normalised, such as `scm`.
                 let version: Option<String> = entry.get("version")?;
-                Ok((
-                    entry.get("name")?,
-                    version.unwrap_or_default(),
-                    entry.get("priority")?,
-                ))
+                Ok(LoadedPlugin {
+                    name: entry.get("name")?,
+                    version: version.unwrap_or_default(),
+                    priority: entry.get("priority")?,
+                })
             })
             .collect()
     }
@@ -245,7 +251,7 @@ impl Engine {
             .call(json::to_lua(&self.lua, &Value::Array(rows))?)
     }
 
-    /// Calls a runtime function that takes a request.
+    /// Calls a function of the prelude's `runtime.lua`.
     pub fn call<R: mlua::FromLuaMulti>(
         &self,
         name: &str,
@@ -260,6 +266,15 @@ impl Engine {
     }
 }
 
+/// Treats the message that a guarded chunk returns like an error of the VM.
+fn flatten_failure(result: mlua::Result<Option<String>>) -> Result<(), String> {
+    match result {
+        Ok(None) => Ok(()),
+        Ok(Some(message)) => Err(message),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 /// Runs a coroutine to its next stop.
 pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let values: MultiValue = match thread.resume(args) {
@@ -269,12 +284,13 @@ pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     if !thread.is_resumable() {
         return CoroutineStop::Finished(values);
     }
+
+    // The coroutine has yielded, and its first value says why.
     let mut values = values.into_iter();
-    match values
+    let reason = values
         .next()
-        .and_then(|kind| kind.as_string().map(mlua::LuaString::to_string_lossy))
-        .as_deref()
-    {
+        .and_then(|value| value.as_string().map(mlua::LuaString::to_string_lossy));
+    match reason.as_deref() {
         Some("sleep") => {
             let seconds = values
                 .next()
@@ -289,10 +305,8 @@ pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
 pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let mut stop = step(thread, args);
     while let CoroutineStop::Sleeping(seconds) = stop {
-        tokio::time::sleep(std::time::Duration::from_secs_f64(
-            seconds.clamp(0.0, 86_400.0),
-        ))
-        .await;
+        let seconds = seconds.clamp(0.0, MAX_SLEEP_SECS);
+        tokio::time::sleep(std::time::Duration::from_secs_f64(seconds)).await;
         stop = step(thread, ());
     }
     stop

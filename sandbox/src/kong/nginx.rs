@@ -1,4 +1,8 @@
-//! The process tree: a master that initialises Kong's Lua and forks workers from its own memory.
+//! Imitates nginx's process tree: a master that initialises Kong's Lua and forks workers.
+//!
+//! `kong start` runs this executable again with [`VERB`]. That process opens the logs, builds the
+//! first [`Cycle`] (nginx's word for one loaded configuration), binds the listeners, detaches, and
+//! enters the loop in [`master`].
 
 mod binds;
 mod cycle;
@@ -11,12 +15,13 @@ mod tls;
 mod worker;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use crate::kong::conf::Conf;
 use crate::kong::{directives, log, prefix, raw, shm, version};
-use cycle::{Cycle, CycleError};
+use cycle::{Cycle, CycleError, Trigger};
 use worker::Worker;
 
 pub use serve::{Incoming, Reply};
@@ -24,8 +29,11 @@ pub use serve::{Incoming, Reply};
 /// Hidden first argument that makes `kong` the nginx of a prefix.
 pub const VERB: &str = "standin-nginx";
 
+/// Bytes that the command line reserves for the process title.
+const TITLE_SPACE: usize = 128;
+
 /// The title of a master, which is also that of a worker in its first moments.
-fn master_title(prefix: &std::path::Path) -> String {
+fn master_title(prefix: &Path) -> String {
     format!(
         "nginx: master process /usr/local/openresty/nginx/sbin/nginx -p {} -c nginx.conf",
         prefix.display()
@@ -33,39 +41,34 @@ fn master_title(prefix: &std::path::Path) -> String {
 }
 
 /// The command that starts the nginx of a prefix: this executable again.
-pub fn command(prefix: &std::path::Path) -> Command {
-    use std::os::unix::process::CommandExt;
+pub fn command(prefix: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
     // The last argument only reserves space: the process title overwrites the arguments and must fit.
     command
         .arg0(format!("kong-{}", version::simulated()))
         .arg(VERB)
         .arg(prefix)
-        .arg("-".repeat(128))
+        .arg("-".repeat(TITLE_SPACE))
         .stdin(Stdio::null());
     command
 }
 
 /// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends. With `-t`, only tests the prefix.
 pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
-    use std::os::unix::process::CommandExt;
     let args: Vec<OsString> = args.collect();
-    let complaint = match args
-        .iter()
-        .skip_while(|arg| *arg != "-p")
-        .nth(1)
-        .map(PathBuf::from)
-    {
+    let prefix = args.iter().skip_while(|arg| *arg != "-p").nth(1);
+    let message = match prefix.map(PathBuf::from) {
         Some(prefix) if args.iter().any(|arg| arg == "-t") => {
             match cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf)) {
                 Ok(()) => return ExitCode::SUCCESS,
-                Err(complaint) => complaint,
+                Err(message) => message,
             }
         }
+        // `exec` returns only if it fails.
         Some(prefix) => command(&prefix).exec().to_string(),
         None => "the stand-in needs -p PREFIX".to_owned(),
     };
-    eprintln!("nginx: [emerg] {complaint}");
+    eprintln!("nginx: [emerg] {message}");
     ExitCode::FAILURE
 }
 
@@ -90,20 +93,24 @@ pub fn main(prefix: Option<OsString>) -> ExitCode {
     }
 }
 
-/// A data plane keeps its id in a file of its prefix.
-fn node_id(prefix: &std::path::Path, conf: &Conf) -> Result<String, String> {
+/// The configured id of the node, or else a random one. Since Kong 3.1, a data plane keeps its id
+/// in a file of its prefix.
+fn node_id(prefix: &Path, conf: &Conf) -> Result<String, String> {
+    if let Some(id) = conf.get("node_id") {
+        return Ok(id.to_owned());
+    }
+
     let file = prefix.join("kong.id");
-    let keeps = conf.text("role") == "data_plane" && version::since(3, 1, 0);
-    let kept = || {
-        std::fs::read_to_string(&file)
-            .ok()
-            .filter(|id| keeps && uuid::Uuid::parse_str(id).is_ok())
-    };
-    if let Some(id) = conf.get("node_id").map(str::to_owned).or_else(kept) {
+    let is_persistent = conf.text("role") == "data_plane" && version::since(3, 1, 0);
+    if is_persistent
+        && let Ok(id) = std::fs::read_to_string(&file)
+        && uuid::Uuid::parse_str(&id).is_ok()
+    {
         return Ok(id);
     }
+
     let id = uuid::Uuid::new_v4().to_string();
-    if keeps {
+    if is_persistent {
         std::fs::write(&file, &id).map_err(|error| {
             format!("failed to persist node_id to {}: {error}\n", file.display())
         })?;
@@ -111,7 +118,8 @@ fn node_id(prefix: &std::path::Path, conf: &Conf) -> Result<String, String> {
     Ok(id)
 }
 
-fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), String> {
+/// Runs the master until it stops. The error is the text for stderr.
+fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
     let conf = cycle::read_conf(prefix).map_err(|error| format!("nginx: [emerg] {error}\n"))?;
     let level = conf.text("log_level").to_owned();
     let log_path = log::path(prefix, conf.text("proxy_error_log"));
@@ -122,49 +130,60 @@ fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), Stri
         )
     })?;
     log::open_access(prefix, conf.text("proxy_access_log"));
+
     let shared = shm::SharedMemory::new()
         .map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
     let node_id = node_id(prefix, &conf)?;
     let mut cycle =
-        Cycle::init(prefix, conf, shared, &node_id, true).map_err(|failure| match failure {
-            CycleError::Lua(error) => {
-                if version::is_ancient() {
-                    log::write(
-                        "error",
-                        &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
-                    );
-                    return format!("nginx: [error] Startup error: {error}\n");
-                }
-                log::write("error", &format!("init_by_lua error: {error}"));
-                format!("nginx: [error] init_by_lua error: {error}\n")
-            }
-            CycleError::Conf(error) => format!("nginx: [emerg] {error}\n"),
-        })?;
+        Cycle::init(prefix, conf, shared, &node_id, Trigger::Start).map_err(report_init_failure)?;
     cycle.listeners = binds::open(&cycle.conf, &[], |line| eprintln!("nginx: [emerg] {line}"))
         .map_err(|()| "nginx: [emerg] still could not bind()\n".to_owned())?;
-    let pid_file = prefix::pid_file(prefix);
-    let own = |pid: i32| {
-        std::fs::write(&pid_file, format!("{pid}\n")).map_err(|e| format!("nginx: [emerg] {e}\n"))
-    };
+
     if cycle.conf.text("nginx_main_daemon") == "on" {
         match raw::fork_process()
             .map_err(|error| format!("nginx: [emerg] fork() failed: {error}\n"))?
         {
-            raw::Fork::Parent(pid) => return own(pid),
+            // The parent writes the pid file, so that it exists when `kong start` ends.
+            raw::Fork::Parent(pid) => return write_pid_file(prefix, pid),
             raw::Fork::Child => {
                 // This only fails if the process already is a session leader, which is fine.
                 let _ = rustix::process::setsid();
-                // As in nginx. The parent writes it too, so that it exists when `kong start` ends, but a signal to
-                // the process group of `kong start` can end the parent first.
-                own(i32::try_from(std::process::id()).unwrap_or_default())?;
             }
         }
-    } else {
-        own(i32::try_from(std::process::id()).unwrap_or_default())?;
     }
+    // A daemon writes it too, as in nginx: a signal to the process group of `kong start` can end
+    // the parent first.
+    write_pid_file(
+        prefix,
+        i32::try_from(std::process::id()).unwrap_or_default(),
+    )?;
+
     log::write("notice", "using the \"epoll\" event method");
     log::write("notice", "openresty/1.25.3.2");
     log::write("notice", "start worker processes");
     master::run(prefix, title, cycle, shared, &node_id);
     Ok(())
+}
+
+fn write_pid_file(prefix: &Path, pid: i32) -> Result<(), String> {
+    std::fs::write(prefix::pid_file(prefix), format!("{pid}\n"))
+        .map_err(|error| format!("nginx: [emerg] {error}\n"))
+}
+
+/// Logs why the first cycle failed, and returns the text for stderr.
+fn report_init_failure(failure: CycleError) -> String {
+    match failure {
+        CycleError::Lua(error) if version::is_before_0_9() => {
+            log::write(
+                "error",
+                &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
+            );
+            format!("nginx: [error] Startup error: {error}\n")
+        }
+        CycleError::Lua(error) => {
+            log::write("error", &format!("init_by_lua error: {error}"));
+            format!("nginx: [error] init_by_lua error: {error}\n")
+        }
+        CycleError::Conf(error) => format!("nginx: [emerg] {error}\n"),
+    }
 }

@@ -1,4 +1,13 @@
-//! The state of a node in one of its workers: loaded plugins, router, plugins iterator, and how current they are.
+//! The state of a Kong node in one of its workers.
+//!
+//! As in Kong, a worker serves requests from two structures that it builds from the datastore: the
+//! router, and the *plugins iterator*, which says which plugins run for a request. Timers rebuild
+//! both, so a change of entities takes effect with a delay:
+//!
+//! - With a database, [`Node::poll_cluster_events`] notices the writes of other nodes, and
+//!   [`Node::rebuild_if_due`] rebuilds.
+//! - Without one, [`Node::replace`] takes a whole new configuration, and the other workers follow
+//!   in [`Node::adopt_if_due`].
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,6 +20,9 @@ use crate::kong::log;
 use crate::kong::lua::Engine;
 use crate::kong::proxy::Router;
 use crate::kong::shm::SharedMemory;
+
+/// How far back Kong says that it polls after it has lost its position in the cluster events.
+const EVENT_LOOKBACK_SECS: f64 = 10.0;
 
 /// Whether the Admin API's plugin routes were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,13 +53,15 @@ pub struct Node {
     /// State of the Admin API.
     pub admin: Cell<AdminApi>,
     router: RefCell<Rc<Router>>,
-    /// What router and iterator were built from; the iterator lags behind when it cannot be rebuilt.
-    routed: RefCell<Rc<Data>>,
-    iterated: RefCell<Rc<Data>>,
+    /// The data that the router was built from.
+    router_data: RefCell<Rc<Data>>,
+    /// The data that the plugins iterator was built from. It lags while a rebuild is impossible.
+    iterator_data: RefCell<Rc<Data>>,
     /// The newest version of the datastore that this worker knows.
-    seen: Cell<u64>,
+    known_version: Cell<u64>,
     /// Writes through this node that the worker has noticed.
     local_writes: Cell<u64>,
+    /// Flushes of the shared memory that the worker has noticed.
     flushes: Cell<u64>,
 }
 
@@ -64,9 +78,9 @@ impl Node {
             tunnels: TaskTracker::new(),
             admin: Cell::new(AdminApi::Unloaded),
             router: RefCell::new(Rc::new(Router::default())),
-            routed: RefCell::new(Rc::clone(&empty)),
-            iterated: RefCell::new(empty),
-            seen: Cell::new(0),
+            router_data: RefCell::new(Rc::clone(&empty)),
+            iterator_data: RefCell::new(empty),
+            known_version: Cell::new(0),
             local_writes: Cell::new(shared.config_version()),
             flushes: Cell::new(shared.flushes()),
         }
@@ -83,28 +97,28 @@ impl Node {
     }
 
     /// Whether any entity of `plugin` is in service.
-    pub fn configures(&self, plugin: &str) -> bool {
-        let data = self.iterated.borrow();
+    pub fn has_enabled_config(&self, plugin: &str) -> bool {
+        let data = self.iterator_data.borrow();
         data.all("plugins")
             .any(|row| row["name"] == plugin && row["enabled"] != false)
     }
 
-    /// Kong's init_worker phase.
+    /// Runs Kong's `init_worker` phase for the worker with this number.
     pub fn start(&self, number: usize) {
         self.shared.set_worker(number, std::process::id());
         let data = self.store().read().unwrap_or_default();
         self.build_router(&data);
-        if let Some(complaint) =
+        if let Some(message) =
             data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
         {
             let error = if self.store().is_shared() {
-                format!("failed to build the plugins iterator: {complaint}")
+                format!("failed to build the plugins iterator: {message}")
             } else {
                 format!(
-                    "failed to initialize declarative config: error building initial plugins iterator: {complaint}"
+                    "failed to initialize declarative config: error building initial plugins iterator: {message}"
                 )
             };
-            return self.fail("966", error);
+            return self.fail_init("966", error);
         }
         if !self.store().is_shared() {
             self.shared.count_router_build();
@@ -113,7 +127,7 @@ impl Node {
         self.build_iterator(&data);
         match self.engine.init_worker() {
             Ok(None) => {}
-            Ok(Some(error)) => self.fail("987", error),
+            Ok(Some(error)) => self.fail_init("987", error),
             Err(error) => {
                 log::write("error", &format!("init_worker_by_lua error: {error}"));
                 *self.init_error.borrow_mut() = Some(error.to_string());
@@ -121,7 +135,8 @@ impl Node {
         }
     }
 
-    fn fail(&self, line: &str, error: String) {
+    /// Records a failed initialisation. `line` is the line of Kong's `init.lua` that logs it.
+    fn fail_init(&self, line: &str, error: String) {
         log::write(
             "crit",
             &format!(
@@ -134,8 +149,8 @@ impl Node {
 
     fn build_router(&self, data: &Rc<Data>) {
         *self.router.borrow_mut() = Rc::new(Router::build(data));
-        *self.routed.borrow_mut() = Rc::clone(data);
-        self.seen.set(data.version);
+        *self.router_data.borrow_mut() = Rc::clone(data);
+        self.known_version.set(data.version);
     }
 
     fn build_iterator(&self, data: &Rc<Data>) {
@@ -145,11 +160,12 @@ impl Node {
                 &format!("[lua] handler.lua:1034: could not rebuild plugins iterator: {error}"),
             );
         }
-        *self.iterated.borrow_mut() = Rc::clone(data);
+        *self.iterator_data.borrow_mut() = Rc::clone(data);
     }
 
     /// Looks for writes of other nodes; they count after the propagation delay.
     pub async fn poll_cluster_events(&self, propagation: Duration) {
+        // Kong keeps its position in the events in shared memory, which every reload flushes.
         if self.flushes.replace(self.shared.flushes()) != self.shared.flushes() {
             let now = SystemTime::now()
                 .duration_since(UNIX_EPOCH)
@@ -159,7 +175,7 @@ impl Node {
                 "crit",
                 &format!(
                     "*2 [lua] init.lua:293: [cluster_events] no 'at' in shm, polling events from: {:.3}, context: ngx.timer",
-                    now - 10.0
+                    now - EVENT_LOOKBACK_SECS
                 ),
             );
         }
@@ -167,7 +183,7 @@ impl Node {
             if !propagation.is_zero() {
                 tokio::time::sleep(propagation).await;
             }
-            self.seen.set(data.version);
+            self.known_version.set(data.version);
         }
     }
 
@@ -175,45 +191,48 @@ impl Node {
     /// prevents any rebuild of the iterator; the stale one stays in service.
     pub fn rebuild_if_due(&self) {
         let writes = self.shared.config_version();
-        let local = self.local_writes.replace(writes) != writes;
-        let behind = self.iterated.borrow().version < self.seen.get()
-            || self.routed.borrow().version < self.seen.get();
-        if !local && !behind {
+        let has_local_writes = self.local_writes.replace(writes) != writes;
+        let is_behind = self.iterator_data.borrow().version < self.known_version.get()
+            || self.router_data.borrow().version < self.known_version.get();
+        if !has_local_writes && !is_behind {
             return;
         }
         let Ok(data) = self.store().read() else {
             return;
         };
-        let table = |data: &Data, kind: &str| data.entities.get(kind).cloned().unwrap_or_default();
-        let differs = |built: &Data, kinds: &[&str]| {
-            kinds
-                .iter()
-                .any(|kind| table(built, kind) != table(&data, kind))
-        };
-        let reroute = differs(&self.routed.borrow(), &["services", "routes"]);
-        if reroute || self.routed.borrow().version != data.version {
-            self.build_router(&data);
+        self.refresh_router(&data);
+        self.refresh_iterator(&data);
+    }
+
+    fn refresh_router(&self, data: &Rc<Data>) {
+        let routes_changed =
+            entities_differ(&self.router_data.borrow(), data, &["services", "routes"]);
+        if routes_changed || self.router_data.borrow().version != data.version {
+            self.build_router(data);
         }
-        if reroute {
+        if routes_changed {
             self.shared.count_router_build();
         }
-        let rebuild = differs(&self.iterated.borrow(), &["plugins"]);
-        if !rebuild {
-            *self.iterated.borrow_mut() = Rc::clone(&data);
+    }
+
+    fn refresh_iterator(&self, data: &Rc<Data>) {
+        let plugins_changed = entities_differ(&self.iterator_data.borrow(), data, &["plugins"]);
+        if !plugins_changed {
+            *self.iterator_data.borrow_mut() = Rc::clone(data);
             return;
         }
-        if let Some(complaint) =
+        if let Some(message) =
             data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
         {
             log::write(
                 "error",
                 &format!(
-                    "*3 [lua] handler.lua:1034: could not rebuild plugins iterator via timer: {complaint}, context: ngx.timer"
+                    "*3 [lua] handler.lua:1034: could not rebuild plugins iterator via timer: {message}, context: ngx.timer"
                 ),
             );
             return;
         }
-        self.build_iterator(&data);
+        self.build_iterator(data);
         self.shared.count_iterator_build();
     }
 
@@ -249,14 +268,14 @@ impl Node {
         }
     }
 
-    /// Kong's readiness: `Err` says why not.
-    pub fn ready(&self) -> Result<(), String> {
-        if self.shared.draining() {
+    /// Checks readiness as Kong's `/status/ready` does. The error is Kong's reason.
+    pub fn check_ready(&self) -> Result<(), String> {
+        if self.shared.is_draining() {
             return Err("draining".to_owned());
         }
         let (routers, iterators) = self.shared.builds();
         if self.store().is_shared() {
-            if !self.store().reachable() {
+            if !self.store().is_reachable() {
                 return Err("failed to connect to database".to_owned());
             }
             if routers == 0 {
@@ -267,6 +286,8 @@ impl Node {
             }
             return Ok(());
         }
+
+        // Without a database, every worker must have built its router and its iterator.
         let workers = self.workers as u64;
         if self
             .store()
@@ -287,4 +308,8 @@ impl Node {
         }
         Ok(())
     }
+}
+
+fn entities_differ(old: &Data, new: &Data, kinds: &[&str]) -> bool {
+    kinds.iter().any(|kind| old.all(kind).ne(new.all(kind)))
 }

@@ -1,4 +1,7 @@
-//! Plugin servers: Kong asks a query command for their plugins, and its first worker runs them.
+//! Simulates how Kong uses plugin servers, the processes that run plugins in other languages.
+//!
+//! A server has a *query command*, which prints its plugins, and a *start command*, which Kong's
+//! first worker runs.
 //!
 //! The protocol is the stand-in's own. For each request, it sends a line of JSON with `config` and `headers`. The server answers
 //! with a status code to end the request, or with an empty line.
@@ -15,7 +18,7 @@ use crate::kong::conf::Conf;
 use crate::kong::{log, version};
 
 const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
-const ANSWER_TIME: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One entry of `pluginserver_names`.
 #[derive(Debug)]
@@ -26,66 +29,76 @@ pub struct Server {
     query: Option<String>,
 }
 
-/// The servers of these settings.
-pub fn of(conf: &Conf) -> Vec<Server> {
-    let server = |name: &str| {
+impl Server {
+    /// Reads the `pluginserver_NAME_*` settings, with Kong's defaults.
+    fn from_conf(conf: &Conf, name: &str) -> Self {
         let name = name.to_lowercase();
         let setting =
             |key: &str| conf.get(&format!("pluginserver_{}_{key}", name.replace('-', "_")));
-        let sockets = if version::since(3, 9, 0) {
+        let default_dir = if version::since(3, 9, 0) {
             conf.prefix()
         } else {
             "/usr/local/kong".into()
         };
-        let program =
+        let default_command =
             Some(format!("/usr/local/bin/{name}")).filter(|path| Path::new(path).exists());
         Server {
             socket: setting("socket")
-                .map_or_else(|| sockets.join(format!("{name}.socket")), PathBuf::from),
-            start: setting("start_cmd").map(str::to_owned).or(program),
+                .map_or_else(|| default_dir.join(format!("{name}.socket")), PathBuf::from),
+            start: setting("start_cmd").map(str::to_owned).or(default_command),
             query: setting("query_cmd").map(str::to_owned),
             name,
         }
-    };
+    }
+
+    /// Kong 3.1 to 3.4 use a server only after they have checked it, and they check only the servers
+    /// that they start.
+    fn is_usable(&self) -> bool {
+        self.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0)
+    }
+}
+
+/// The servers that `pluginserver_names` lists.
+pub fn configured_servers(conf: &Conf) -> Vec<Server> {
     conf.text("pluginserver_names")
         .split(',')
         .map(str::trim)
         .filter(|name| !name.is_empty())
-        .map(server)
+        .map(|name| Server::from_conf(conf, name))
         .collect()
 }
 
 /// Whether the first worker runs a server.
-pub fn are_started(conf: &Conf) -> bool {
-    of(conf).iter().any(|server| server.start.is_some())
+pub fn has_start_command(conf: &Conf) -> bool {
+    configured_servers(conf)
+        .iter()
+        .any(|server| server.start.is_some())
 }
 
-/// What the query commands print about `plugin`, with the `Socket` of its server.
+/// Runs the query commands until one describes `plugin`. Adds the `Socket` of its server.
 pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
         let Some(query) = &server.query else { continue };
-        let ended = std::process::Command::new("/bin/sh")
+        let stdout = std::process::Command::new("/bin/sh")
             .args(["-c", query])
-            .output();
-        let dump: Value = serde_json::from_slice(
-            &ended.map(|ended| ended.stdout).unwrap_or_default(),
-        )
-        .map_err(|error| {
+            .output()
+            .map(|output| output.stdout)
+            .unwrap_or_default();
+        let dump: Value = serde_json::from_slice(&stdout).map_err(|error| {
             format!("failed loading external plugins: failed decoding plugin info: {error}")
         })?;
 
         let mut plugins = dump["Plugins"].as_array().into_iter().flatten();
-        if let Some(mut found) = plugins.find(|found| found["Name"] == plugin).cloned() {
-            // These versions use a server only after they have checked it, which they do only for one that they start.
-            let is_ready =
-                server.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0);
-            found["Socket"] = if is_ready {
-                server.socket.to_string_lossy()
+        if let Some(mut description) = plugins
+            .find(|description| description["Name"] == plugin)
+            .cloned()
+        {
+            description["Socket"] = if server.is_usable() {
+                server.socket.to_string_lossy().into()
             } else {
                 "".into()
-            }
-            .into();
-            return Ok(Some(found));
+            };
+            return Ok(Some(description));
         }
     }
     Ok(None)
@@ -94,7 +107,7 @@ pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, Strin
 /// Passes a request to the server at `socket`. Returns the status with which the plugin ends it.
 pub fn call(socket: &str, request: &Value) -> io::Result<Option<u16>> {
     let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(ANSWER_TIME))?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     writeln!(stream, "{request}")?;
 
     let mut answer = String::new();
@@ -104,36 +117,35 @@ pub fn call(socket: &str, request: &Value) -> io::Result<Option<u16>> {
     Ok(answer.trim().parse().ok())
 }
 
-/// Runs the servers, each again after it exits, until the worker ends.
+/// Starts the servers that have a start command. They run until the worker ends.
 pub fn start(conf: &Conf) {
-    for Server { name, start, .. } in of(conf) {
+    for Server { name, start, .. } in configured_servers(conf) {
         let Some(start) = start else { continue };
-        tokio::task::spawn_local(async move {
-            loop {
-                let mut command = tokio::process::Command::new("/bin/sh");
-                command
-                    .args(["-c", &format!("exec {start}")])
-                    .stdin(Stdio::null())
-                    .kill_on_drop(true);
-                let Ok(status) = command
-                    .stdout(Stdio::null())
-                    .stderr(Stdio::null())
-                    .status()
-                    .await
-                else {
-                    return;
-                };
+        tokio::task::spawn_local(keep_running(name, start));
+    }
+}
 
-                let how = status
-                    .code()
-                    .map_or("signal 9".to_owned(), |code| format!("exit {code}"));
-                let words = format!("external pluginserver '{name}' terminated: {how}");
-                log::write(
-                    "notice",
-                    &format!("*5 [kong] process.lua:176 {words}, context: ngx.timer"),
-                );
-                tokio::time::sleep(RESPAWN_PAUSE).await;
-            }
-        });
+async fn keep_running(name: String, start: String) {
+    loop {
+        let mut command = tokio::process::Command::new("/bin/sh");
+        command
+            .args(["-c", &format!("exec {start}")])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
+        let Ok(status) = command.status().await else {
+            return;
+        };
+
+        let cause = status
+            .code()
+            .map_or("signal 9".to_owned(), |code| format!("exit {code}"));
+        let message = format!("external pluginserver '{name}' terminated: {cause}");
+        log::write(
+            "notice",
+            &format!("*5 [kong] process.lua:176 {message}, context: ngx.timer"),
+        );
+        tokio::time::sleep(RESPAWN_PAUSE).await;
     }
 }

@@ -1,4 +1,7 @@
 //! The prefix directory, where Kong's command line writes the files that nginx runs on.
+//!
+//! The stand-in's master takes its settings from `.kong_env`, and its Lua search paths from the
+//! rendered nginx configuration. Most other lines of that only imitate the files of a real Kong.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -6,9 +9,12 @@ use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::kong::conf::{Conf, grammar};
+use crate::kong::conf::{Conf, grammar, yaml};
 use crate::kong::lua::paths;
 use crate::kong::{directives, template, version};
+
+/// Binding a lower port needs privileges.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 const HEADER: &str = "\
 # *************************
@@ -32,7 +38,7 @@ pub fn kong_env(prefix: &Path) -> PathBuf {
 
 /// Pid file of the master.
 pub fn pid_file(prefix: &Path) -> PathBuf {
-    prefix.join(if version::is_ancient() {
+    prefix.join(if version::is_before_0_9() {
         "nginx.pid"
     } else {
         "pids/nginx.pid"
@@ -42,7 +48,7 @@ pub fn pid_file(prefix: &Path) -> PathBuf {
 /// Creates the directories and log files of a prefix without touching its configuration. True if the prefix was new.
 pub fn create(conf: &Conf) -> io::Result<bool> {
     let prefix = conf.prefix();
-    let new = !prefix.exists();
+    let is_new = !prefix.exists();
     let lmdb = prefix.join(conf.text("lmdb_environment_path"));
     for directory in [
         prefix.join("logs"),
@@ -69,12 +75,12 @@ pub fn create(conf: &Conf) -> io::Result<bool> {
             .append(true)
             .open(lmdb.join(file))?;
     }
-    Ok(new)
+    Ok(is_new)
 }
 
 /// Writes `.kong_env` and the nginx configuration, then tests the latter as `nginx -t` would.
 pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
-    let custom = template
+    let custom_conf = template
         .map(|path| template::render(path, conf))
         .transpose()?;
     let prefix = conf.prefix();
@@ -86,43 +92,41 @@ pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
     };
     create(conf).map_err(failed)?;
     let conf = &conf.with_certificate_files().map_err(failed)?;
-    write_conf(conf, &prefix, custom).map_err(failed)?;
+    write_conf(conf, &prefix, custom_conf).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
     directives::check(conf)
         .and_then(|()| check_rights(conf))
-        .map_err(|complaint| {
+        .map_err(|message| {
             format!(
-                "nginx configuration is invalid (exit code 1):\nnginx: [emerg] {complaint}\n\
+                "nginx configuration is invalid (exit code 1):\nnginx: [emerg] {message}\n\
              nginx: configuration file {}/nginx.conf test failed\n",
                 prefix.display()
             )
         })
 }
 
-/// `nginx -t` opens the keys and binds the ports. It accepts a port that is in use.
+/// Checks that this user may read the keys and bind the ports, as `nginx -t` does. A port that is
+/// in use is no error.
 fn check_rights(conf: &Conf) -> Result<(), String> {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-    if let Some(key) = grammar::items(conf.text("ssl_cert_key"))
-        .iter()
-        .find(|key| fs::File::open(key).is_err_and(is_denied))
-    {
-        return Err(format!(
-            "cannot load certificate key \"{key}\": Permission denied"
-        ));
+    for key in grammar::items(conf.text("ssl_cert_key")) {
+        if fs::File::open(&key).is_err_and(is_denied) {
+            return Err(format!(
+                "cannot load certificate key \"{key}\": Permission denied"
+            ));
+        }
     }
-    let addresses = conf
-        .listeners("proxy_listen")
-        .iter()
-        .map(|listener| listener.address);
-    match addresses
-        .filter(|address| address.port() < 1024)
-        .find(|address| TcpListener::bind(address).is_err_and(is_denied))
-    {
-        Some(address) => Err(format!(
-            "bind() to {address} failed (13: Permission denied)"
-        )),
-        None => Ok(()),
+    for listener in conf.listeners("proxy_listen") {
+        let address = listener.address;
+        if address.port() < FIRST_UNPRIVILEGED_PORT
+            && TcpListener::bind(address).is_err_and(is_denied)
+        {
+            return Err(format!(
+                "bind() to {address} failed (13: Permission denied)"
+            ));
+        }
     }
+    Ok(())
 }
 
 /// Replaces `.kong_env` atomically, because commands may run at the same time. Its owner's group can read it.
@@ -131,70 +135,122 @@ fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
     for (key, value) in conf.settings() {
         text.push_str(&format!("{key} = {}\n", grammar::escape(value)));
     }
-    let scratch = prefix.join(format!(".kong_env.{}", std::process::id()));
+    let temporary = prefix.join(format!(".kong_env.{}", std::process::id()));
     let mut file = OpenOptions::new()
         .create(true)
         .truncate(true)
         .write(true)
         .mode(0o640)
-        .open(&scratch)?;
+        .open(&temporary)?;
     file.write_all(text.as_bytes())?;
-    fs::rename(scratch, kong_env(prefix))
+    fs::rename(temporary, kong_env(prefix))
 }
 
-fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<()> {
-    let inject = |block: &str| {
-        let family = format!("nginx_{block}_");
-        conf.settings()
-            .filter_map(|(key, value)| {
-                key.strip_prefix(&family)
-                    .map(|directive| format!("{directive} {value};\n"))
-            })
-            .collect::<String>()
-    };
-    let main = format!(
-        "pid pids/nginx.pid;\n\ninclude 'nginx-inject.conf';\n\nlmdb_environment_path {};\nlmdb_map_size {};\n\nevents {{\n    \
-         # injected nginx_events_* directives\n    {}}}\n\nhttp {{\n    include 'nginx-kong.conf';\n}}\n",
-        conf.text("lmdb_environment_path"),
-        conf.text("lmdb_map_size"),
-        inject("events")
-            .replace('\n', "\n    ")
-            .trim_end_matches("    "),
-    );
-    let listens = |key: &str| {
-        conf.listeners(key)
-            .iter()
-            .map(|listener| format!("    listen {};\n", listener.text))
-            .collect::<String>()
-    };
-    let prometheus = conf
-        .loaded_plugins()
+/// Renders the directives that `nginx_BLOCK_*` settings inject, one a line.
+fn injected_directives(conf: &Conf, block: &str) -> String {
+    let family = format!("nginx_{block}_");
+    conf.settings()
+        .filter_map(|(key, value)| {
+            let directive = key.strip_prefix(&family)?;
+            Some(format!("{directive} {value};\n"))
+        })
+        .collect()
+}
+
+fn listen_directives(conf: &Conf, setting: &str) -> String {
+    conf.listeners(setting)
         .iter()
-        .any(|name| name == "prometheus");
-    let http = format!(
-        "server_tokens off;\n\nerror_log {} {};\n\nlua_package_path       '{}';\nlua_package_cpath      '{}';\n\
-         lua_socket_pool_size   {};\nlua_shared_dict kong 5m;\n{}\ninit_by_lua_block {{\n    Kong = require 'kong'\n    \
-         Kong.init()\n}}\n\nserver {{\n    server_name kong;\n{}}}\n\nserver {{\n    server_name kong_admin;\n{}}}\n\n\
-         server {{\n    server_name kong_status;\n{}}}\n\n# injected nginx_http_* directives\n{}\n# injected nginx_proxy_* directives\n{}",
-        conf.text("proxy_error_log"),
-        conf.text("log_level"),
-        paths::rendered_path(conf),
-        paths::rendered_cpath(conf),
-        conf.text("lua_socket_pool_size"),
-        if prometheus {
-            "lua_shared_dict prometheus_metrics 5m;\n"
-        } else {
-            ""
-        },
-        listens("proxy_listen"),
-        listens("admin_listen"),
-        listens("status_listen"),
-        inject("http"),
-        inject("proxy"),
-    );
-    fs::write(prefix.join("nginx.conf"), custom.unwrap_or(main))?;
-    fs::write(prefix.join("nginx-kong.conf"), http)?;
-    fs::write(prefix.join("nginx-inject.conf"), inject("main"))?;
+        .map(|listener| format!("    listen {};\n", listener.text))
+        .collect()
+}
+
+/// Renders `nginx.conf`.
+fn render_main_conf(conf: &Conf) -> String {
+    let events = injected_directives(conf, "events").replace('\n', "\n    ");
+    format!(
+        "\
+pid pids/nginx.pid;
+
+include 'nginx-inject.conf';
+
+lmdb_environment_path {lmdb_path};
+lmdb_map_size {lmdb_size};
+
+events {{
+    # injected nginx_events_* directives
+    {events}}}
+
+http {{
+    include 'nginx-kong.conf';
+}}
+",
+        lmdb_path = conf.text("lmdb_environment_path"),
+        lmdb_size = conf.text("lmdb_map_size"),
+        events = events.trim_end_matches("    "),
+    )
+}
+
+/// Renders `nginx-kong.conf`, the content of the `http` block.
+fn render_http_conf(conf: &Conf) -> String {
+    let prometheus_dict = if conf.has_plugin("prometheus") {
+        "lua_shared_dict prometheus_metrics 5m;\n"
+    } else {
+        ""
+    };
+    format!(
+        "\
+server_tokens off;
+
+error_log {error_log} {log_level};
+
+lua_package_path       '{lua_path}';
+lua_package_cpath      '{lua_cpath}';
+lua_socket_pool_size   {pool_size};
+lua_shared_dict kong 5m;
+{prometheus_dict}
+init_by_lua_block {{
+    Kong = require 'kong'
+    Kong.init()
+}}
+
+server {{
+    server_name kong;
+{proxy_listen}}}
+
+server {{
+    server_name kong_admin;
+{admin_listen}}}
+
+server {{
+    server_name kong_status;
+{status_listen}}}
+
+# injected nginx_http_* directives
+{http_directives}
+# injected nginx_proxy_* directives
+{proxy_directives}",
+        error_log = conf.text("proxy_error_log"),
+        log_level = conf.text("log_level"),
+        lua_path = paths::rendered_path(conf),
+        lua_cpath = paths::rendered_cpath(conf),
+        pool_size = conf.text("lua_socket_pool_size"),
+        proxy_listen = listen_directives(conf, "proxy_listen"),
+        admin_listen = listen_directives(conf, "admin_listen"),
+        status_listen = listen_directives(conf, "status_listen"),
+        http_directives = injected_directives(conf, "http"),
+        proxy_directives = injected_directives(conf, "proxy"),
+    )
+}
+
+/// Writes nginx's files. `custom_conf` is a rendered template, which replaces `nginx.conf`.
+fn write_conf(conf: &Conf, prefix: &Path, custom_conf: Option<String>) -> io::Result<()> {
+    let main_conf = custom_conf.unwrap_or_else(|| render_main_conf(conf));
+    fs::write(prefix.join("nginx.conf"), main_conf)?;
+    fs::write(prefix.join("nginx-kong.conf"), render_http_conf(conf))?;
+    fs::write(
+        prefix.join("nginx-inject.conf"),
+        injected_directives(conf, "main"),
+    )?;
     for name in [
         "nginx-kong-inject.conf",
         "nginx-kong-stream-inject.conf",
@@ -207,27 +263,16 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
 }
 
 /// The search paths that were rendered into `nginx-kong.conf`.
-pub fn rendered_search(prefix: &Path) -> io::Result<paths::SearchPaths> {
-    let name = if version::is_ancient() {
+pub fn read_search_paths(prefix: &Path) -> io::Result<paths::SearchPaths> {
+    let name = if version::is_before_0_9() {
         "nginx.conf"
     } else {
         "nginx-kong.conf"
     };
     let text = fs::read_to_string(prefix.join(name))?;
-    let quoted = |directive: &str| {
-        let line = text
-            .lines()
-            .find(|line| line.trim_start().starts_with(directive))
-            .unwrap_or_default();
-        line.split_once('\'')
-            .and_then(|(_, rest)| rest.rsplit_once('\''))
-            .map_or("", |(value, _)| value)
-            .to_owned()
-    };
-    Ok(paths::nginx(
-        &quoted("lua_package_path"),
-        &quoted("lua_package_cpath"),
-    ))
+    let path = yaml::quoted_argument(&text, "lua_package_path").unwrap_or_default();
+    let cpath = yaml::quoted_argument(&text, "lua_package_cpath").unwrap_or_default();
+    Ok(paths::nginx(&path, &cpath))
 }
 
 /// Pid of the running master, by the pid file and a signal 0.
@@ -235,6 +280,7 @@ pub fn running_master(prefix: &Path) -> Option<rustix::process::Pid> {
     let text = fs::read_to_string(pid_file(prefix)).ok()?;
     let pid = rustix::process::Pid::from_raw(text.trim().parse().ok()?)?;
     match rustix::process::test_kill_process(pid) {
+        // `PERM` means that the process exists, but belongs to another user.
         Ok(()) | Err(rustix::io::Errno::PERM) => Some(pid),
         Err(_) => None,
     }

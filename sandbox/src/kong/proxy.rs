@@ -1,4 +1,9 @@
-//! The proxy: routes, plugin phases, upstreams.
+//! The stand-in's proxy. A request goes through these steps:
+//!
+//! 1. The router finds its route and service.
+//! 2. The plugins' `rewrite` and `access` phases run. A plugin may answer here.
+//! 3. Otherwise the request goes to the upstream.
+//! 4. The plugins' `header_filter`, `body_filter` and `log` phases run on the response.
 
 mod request;
 mod router;
@@ -16,7 +21,7 @@ use crate::kong::node::Node;
 use crate::kong::{log, version};
 
 pub use request::LuaRequest;
-use router::Match;
+use router::RouteMatch;
 pub use router::Router;
 
 /// Answers a request to the proxy.
@@ -25,22 +30,18 @@ pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
     let head = &incoming.parts;
     let request = format!("{} {} {:?}", head.method, head.uri, head.version);
     let reply = answer(node, incoming).await;
-    log::access(
-        client,
-        &request,
-        if let Reply::Response(response) = &reply {
-            response.status().as_u16()
-        } else {
-            500
-        },
-    );
+    let status = match &reply {
+        Reply::Response(response) => response.status().as_u16(),
+        Reply::Abort => 500,
+    };
+    log::access(client, &request, status);
     reply
 }
 
 async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     node.adopt_if_due();
     let router = node.router();
-    let Some(found) = router.find(&incoming) else {
+    let Some(route_match) = router.find(&incoming) else {
         let id = uuid::Uuid::new_v4().simple().to_string();
         return Reply::Response(error_response(
             404,
@@ -48,44 +49,47 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
             &id,
         ));
     };
-    let request = match LuaRequest::new(node, &incoming, Some(&found)) {
+    let request = match LuaRequest::new(node, &incoming, Some(&route_match)) {
         Ok(request) => request,
-        Err(error) => return internal(&error.to_string()),
+        Err(error) => return internal_error(&error.to_string()),
     };
+
     warn_if_unsafe(node, &request);
-    if let Err(error) = access(node, &request).await {
-        return internal(&error);
+    if let Err(error) = run_request_phases(node, &request).await {
+        return internal_error(&error);
     }
+
     let mut upgrade = None;
-    let response = if request.exited() {
-        request.own_response()
+    let response = if request.has_exited() {
+        request.plugin_response()
     } else {
-        match upstream::send(node, incoming, &found, &request).await {
+        match upstream::send(incoming, &route_match, &request).await {
             Ok((response, tunnel)) => {
                 upgrade = tunnel;
-                request.absorb(&response);
+                request.store_response(&response);
                 Some(response)
             }
             Err(failure) => {
-                if let Some(words) = failure.logged {
-                    log::write("error", &format!("*5 {words}{}", request.tail()));
+                if let Some(message) = failure.log_message {
+                    log::write("error", &format!("*5 {message}{}", request.log_context()));
                 }
-                request.fail();
+                request.mark_upstream_failure();
                 let response = error_response(failure.status, failure.message, &request.id());
-                request.absorb(&response);
+                request.store_response(&response);
                 Some(response)
             }
         }
     };
-    let reply = finish(node, &request, response).await;
+
+    let reply = run_response_phases(node, &request, response).await;
     if let Some(tunnel) = upgrade {
         tunnel.start(node);
     }
     reply
 }
 
-/// rewrite and access of every plugin in scope.
-async fn access(node: &Node, request: &LuaRequest) -> Result<(), String> {
+/// Runs the `rewrite` and `access` phases of every plugin that applies to the request.
+async fn run_request_phases(node: &Node, request: &LuaRequest) -> Result<(), String> {
     let thread = node
         .engine
         .coroutine("access")
@@ -96,13 +100,18 @@ async fn access(node: &Node, request: &LuaRequest) -> Result<(), String> {
     }
 }
 
-/// Runs header_filter, body_filter and log over a response. `None` means that the plugin itself failed.
-async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response>) -> Reply {
+/// Runs `header_filter`, `body_filter` and `log`. `response` is `None` if a plugin has thrown.
+async fn run_response_phases(
+    node: &Rc<Node>,
+    request: &LuaRequest,
+    response: Option<Response>,
+) -> Reply {
     let response = response.unwrap_or_else(|| {
         let response = error_response(500, "An unexpected error occurred", &request.id());
-        request.absorb(&response);
+        request.store_response(&response);
         response
     });
+
     match node
         .engine
         .call::<Option<String>>("header_filter", request.table())
@@ -113,13 +122,15 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
                 "error",
                 &format!(
                     "*5 failed to run header_filter_by_lua*: {error} while reading response header from upstream{}",
-                    request.tail()
+                    request.log_context()
                 ),
             );
             return Reply::Abort;
         }
-        Err(error) => return internal(&error.to_string()),
+        Err(error) => return internal_error(&error.to_string()),
     }
+
+    // The body is buffered only if a plugin filters it; otherwise it streams.
     let needs_body = node
         .engine
         .call::<bool>("needs_body", request.table())
@@ -137,16 +148,18 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
     if let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::simulated())) {
         response.headers_mut().entry(VIA).or_insert(via);
     }
+
     if let Err(error) = node.engine.call::<()>("log", request.table()) {
         log::write("error", &format!("[kong] init.lua:462 {error}"));
     }
-    if let Some(labels) = request.counted() {
-        node.shared.count(&labels);
+    if let Some(labels) = request.metric_labels() {
+        node.shared.count_response(&labels);
     }
     Reply::Response(response)
 }
 
-fn internal(error: &str) -> Reply {
+/// Logs an error and answers 500.
+fn internal_error(error: &str) -> Reply {
     log::write(
         "error",
         &format!("*5 [kong] init.lua:406 {error}, client: 127.0.0.1, server: kong"),
@@ -176,6 +189,7 @@ fn error_response(status: u16, message: &str, request_id: &str) -> Response {
     response
 }
 
+/// Logs Kong's alert about a request to a worker whose initialisation failed.
 fn warn_if_unsafe(node: &Node, request: &LuaRequest) {
     if let Some(error) = node.init_error.borrow().as_ref() {
         log::write(
@@ -183,11 +197,8 @@ fn warn_if_unsafe(node: &Node, request: &LuaRequest) {
             &format!(
                 "*5 [lua] init.lua:1165: rewrite(): unsafe request processing due to earlier initialization errors; this \
                  node must be restarted ({error}){}",
-                request.tail()
+                request.log_context()
             ),
         );
     }
 }
-
-/// A matched route: which service it leads to and what was cut off the path.
-pub type Matched = Match;

@@ -50,13 +50,29 @@ unsafe extern "C" {
     ) -> *mut c_void;
 }
 
-/// The signals an nginx master listens to: HUP, INT, QUIT, USR1, ALRM, TERM, CHLD, WINCH.
-const MASTER_SIGNALS: [c_int; 8] = [1, 2, 3, 10, 14, 15, 17, 28];
+// Linux's numbers for signals, and for the arguments of `sigprocmask` and `mmap`.
+pub const SIGHUP: c_int = 1;
+pub const SIGINT: c_int = 2;
+pub const SIGQUIT: c_int = 3;
+const SIGUSR1: c_int = 10;
+const SIGALRM: c_int = 14;
+pub const SIGTERM: c_int = 15;
+pub const SIGCHLD: c_int = 17;
+const SIGWINCH: c_int = 28;
+const SIG_BLOCK: c_int = 0;
+const SIG_UNBLOCK: c_int = 1;
+const PROT_READ_WRITE: c_int = 3;
+const MAP_SHARED_ANONYMOUS: c_int = 0x21;
+
+/// The signals that an nginx master handles.
+const MASTER_SIGNALS: [c_int; 8] = [
+    SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGALRM, SIGTERM, SIGCHLD, SIGWINCH,
+];
 
 /// One delivered signal.
 #[derive(Debug, Clone, Copy)]
 pub struct Signal {
-    /// Number, 1 = SIGHUP.
+    /// The signal's number, such as [`SIGHUP`].
     pub number: i32,
     /// Pid of the sender, or of the child for SIGCHLD.
     pub sender: i32,
@@ -66,14 +82,14 @@ pub struct Signal {
 pub fn block_signals() {
     let set = master_set();
     // SAFETY: `set` is initialised and outlives the call; a null old-set pointer is allowed.
-    unsafe { sigprocmask(0, &set, std::ptr::null_mut()) };
+    unsafe { sigprocmask(SIG_BLOCK, &set, std::ptr::null_mut()) };
 }
 
 /// Unblocks the signals that [`block_signals`] blocked. A worker calls it once its own handlers are installed.
 pub fn unblock_signals() {
     let set = master_set();
-    // SAFETY: as in `block_signals`; 1 is SIG_UNBLOCK on Linux.
-    unsafe { sigprocmask(1, &set, std::ptr::null_mut()) };
+    // SAFETY: as in `block_signals`.
+    unsafe { sigprocmask(SIG_UNBLOCK, &set, std::ptr::null_mut()) };
 }
 
 fn master_set() -> SigSet {
@@ -133,13 +149,22 @@ pub fn fork_process() -> io::Result<Fork> {
 /// `count` zeroed counters that this process and all of its later forks share.
 pub fn shared_cells(count: usize) -> io::Result<&'static [AtomicU64]> {
     let bytes = count * size_of::<AtomicU64>();
-    // SAFETY: an anonymous mapping at an address of the kernel's choice; 3 = READ|WRITE, 0x21 = SHARED|ANONYMOUS.
-    let at = unsafe { mmap(std::ptr::null_mut(), bytes, 3, 0x21, -1, 0) };
-    if at as isize == -1 {
+    // SAFETY: an anonymous mapping at an address of the kernel's choice.
+    let address = unsafe {
+        mmap(
+            std::ptr::null_mut(),
+            bytes,
+            PROT_READ_WRITE,
+            MAP_SHARED_ANONYMOUS,
+            -1,
+            0,
+        )
+    };
+    if address as isize == -1 {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the mapping is page aligned, zeroed, `bytes` long, never unmapped, and only ever used as atomics.
-    Ok(unsafe { std::slice::from_raw_parts(at as *const AtomicU64, count) })
+    Ok(unsafe { std::slice::from_raw_parts(address as *const AtomicU64, count) })
 }
 
 /// A LuaJIT with everything OpenResty gives its code: ffi, debug, jit, and C module search paths.
@@ -171,13 +196,14 @@ impl Title {
         let arg_end = field(49)?;
         let env_start = field(50)?;
         let env_end = field(51)?;
-        let contiguous = env_start == arg_end && env_end >= env_start && arg_end > start;
+        let is_contiguous = env_start == arg_end && env_end >= env_start && arg_end > start;
+
         let variables: Vec<_> = std::env::vars_os().collect();
         for (key, value) in variables {
             // SAFETY: called before any thread exists; replacing a variable by its own value copies it to the heap.
             unsafe { std::env::set_var(key, value) };
         }
-        let capacity = if contiguous {
+        let capacity = if is_contiguous {
             env_end - start
         } else {
             arg_end.checked_sub(start)?

@@ -10,17 +10,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::kong::raw;
 
+// The memory is an array of atomic cells. These are the indices of its values.
 const ROUTER_BUILDS: usize = 0;
 const ITERATOR_BUILDS: usize = 1;
 const DRAINING: usize = 2;
 const CONFIG_VERSION: usize = 3;
 const REQUESTS: usize = 4;
-const ACTIVE: usize = 5;
+const ACTIVE_REQUESTS: usize = 5;
 const FLUSHES: usize = 6;
+/// The first of the cells with the workers' pids.
 const PIDS: usize = 8;
 
 /// Most workers a node can have.
 pub const MAX_WORKERS: usize = 248;
+/// The first of the cells that belong to [`counters`].
 const COUNTERS: usize = PIDS + MAX_WORKERS;
 
 /// The shared cells of one node.
@@ -99,7 +102,7 @@ impl SharedMemory {
     }
 
     /// Whether `kong drain` was called since the last flush.
-    pub fn draining(self) -> bool {
+    pub fn is_draining(self) -> bool {
         self.get(DRAINING) != 0
     }
 
@@ -114,28 +117,28 @@ impl SharedMemory {
     }
 
     /// Counts an answer by its labels, as the plugin `prometheus` does.
-    pub fn count(self, labels: &str) {
+    pub fn count_response(self, labels: &str) {
         counters::add(&self.cells[COUNTERS..], labels);
     }
 
     /// Answers by their labels, since the master started.
-    pub fn counted(self) -> BTreeMap<String, u64> {
+    pub fn response_counts(self) -> BTreeMap<String, u64> {
         counters::all(&self.cells[COUNTERS..])
     }
 
     /// A request began.
     pub fn begin_request(self) -> u64 {
-        self.add(ACTIVE, 1);
+        self.add(ACTIVE_REQUESTS, 1);
         self.cells[REQUESTS].fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// A request ended.
     pub fn end_request(self) {
-        self.cells[ACTIVE].fetch_sub(1, Ordering::SeqCst);
+        self.cells[ACTIVE_REQUESTS].fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Requests so far and requests under way.
     pub fn requests(self) -> (u64, u64) {
-        (self.get(REQUESTS), self.get(ACTIVE))
+        (self.get(REQUESTS), self.get(ACTIVE_REQUESTS))
     }
 }

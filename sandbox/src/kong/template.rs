@@ -1,4 +1,5 @@
-//! Custom nginx templates (`--nginx-conf`). Of what they add, the stand-in honours dictionaries and ports.
+//! Renders and reads custom nginx templates (`--nginx-conf`). The stand-in honours only the shared
+//! dictionaries and the listeners that a template adds.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,13 +11,15 @@ use crate::kong::conf::Conf;
 pub fn render(template: &Path, conf: &Conf) -> Result<String, String> {
     let text = fs::read_to_string(template)
         .map_err(|_| format!("no such file: {}", template.display()))?;
-    let lines = text
+    let mut rendered: String = text
         .split_inclusive('\n')
-        .filter(|line| !line.starts_with('>') && !line.contains("$("));
-    let filled = |text: String, (key, value): (&str, &str)| {
-        text.replace(&["${{", &key.to_uppercase(), "}}"].concat(), value)
-    };
-    Ok(conf.settings().fold(lines.collect(), filled))
+        .filter(|line| !line.starts_with('>') && !line.contains("$("))
+        .collect();
+    for (key, value) in conf.settings() {
+        let placeholder = ["${{", &key.to_uppercase(), "}}"].concat();
+        rendered = rendered.replace(&placeholder, value);
+    }
+    Ok(rendered)
 }
 
 /// Names of the dictionaries in the rendered template.
@@ -32,37 +35,39 @@ pub fn has_lmdb(conf: &Conf) -> bool {
 
 /// Addresses in the rendered template that no setting names.
 pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
-    let is_kongs = |address: &String| {
-        conf.settings()
-            .any(|(_, value)| value.contains(address.as_str()))
-    };
     arguments(conf, "listen")
         .iter()
-        .filter(|a| !is_kongs(a))
+        .filter(|address| !conf.settings().any(|(_, value)| value.contains(*address)))
         .filter_map(|address| address.parse().ok())
         .collect()
 }
 
-/// The first argument of each such directive in nginx.conf and in the owner's files that it includes.
+/// The first argument of each such directive in nginx.conf and in the user's files that it includes.
 fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
-    let in_file = |name: &str, directive: &str| -> Vec<String> {
-        let text = fs::read_to_string(conf.prefix().join(name)).unwrap_or_default();
-        let statements = text
-            .lines()
-            .filter_map(|line| line.split('#').next())
-            .flat_map(|l| l.split([';', '{', '}']));
-        let first = |statement: &str| {
-            let mut words = statement.split_whitespace();
-            words.next().filter(|word| *word == directive)?;
-            Some(words.next()?.trim_matches(['\'', '"']).to_owned())
-        };
-        statements.filter_map(first).collect()
-    };
-    let included = in_file("nginx.conf", "include")
-        .into_iter()
-        .filter(|name| !name.starts_with("nginx-"));
-    included
-        .chain(["nginx.conf".to_owned()])
-        .flat_map(|name| in_file(&name, directive))
+    let mut files = arguments_in_file(conf, "nginx.conf", "include");
+    // Kong's own files are called `nginx-*`.
+    files.retain(|name| !name.starts_with("nginx-"));
+    files.push("nginx.conf".to_owned());
+    files
+        .iter()
+        .flat_map(|name| arguments_in_file(conf, name, directive))
         .collect()
+}
+
+fn arguments_in_file(conf: &Conf, name: &str, directive: &str) -> Vec<String> {
+    let text = fs::read_to_string(conf.prefix().join(name)).unwrap_or_default();
+    let without_comments = text.lines().filter_map(|line| line.split('#').next());
+    without_comments
+        .flat_map(|line| line.split([';', '{', '}']))
+        .filter_map(|statement| first_argument(statement, directive))
+        .collect()
+}
+
+/// The first argument of a statement without its quotes, if the statement is this directive.
+fn first_argument(statement: &str, directive: &str) -> Option<String> {
+    let mut words = statement.split_whitespace();
+    if words.next()? != directive {
+        return None;
+    }
+    Some(words.next()?.trim_matches(['\'', '"']).to_owned())
 }

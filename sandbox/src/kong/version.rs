@@ -4,16 +4,31 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-/// Version of Kong. Only Kong Enterprise has a fourth number.
+/// A version of Kong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u16, pub u16, pub u16, pub Option<u16>);
+pub struct Version {
+    pub major: u16,
+    pub minor: u16,
+    pub patch: u16,
+    /// The fourth number, which only Kong Enterprise has.
+    pub build: Option<u16>,
+}
 
-/// The version of all recordings.
-const NEWEST: Version = Version(3, 9, 1, None);
+/// The version of the real Kong whose recorded behaviour the stand-in follows.
+const NEWEST: Version = Version::new(3, 9, 1, None);
 
 static SIMULATED: OnceLock<Version> = OnceLock::new();
 
 impl Version {
+    const fn new(major: u16, minor: u16, patch: u16, build: Option<u16>) -> Self {
+        Self {
+            major,
+            minor,
+            patch,
+            build,
+        }
+    }
+
     /// The version for the name of an executable; `None` if the executable is not called `kong`.
     pub fn of_executable(name: &str) -> Option<Self> {
         let rest = name.strip_prefix("kong")?;
@@ -23,25 +38,24 @@ impl Version {
         let mut parts = rest.strip_prefix('-')?.split('.').map(str::parse);
         let major = parts.next()?.ok()?;
         let minor = parts.next()?.ok()?;
-        let version = Self(
-            major,
-            minor,
-            parts.next().unwrap_or(Ok(0)).ok()?,
-            parts.next().transpose().ok()?,
-        );
-        parts.next().is_none().then_some(version)
+        let patch = parts.next().unwrap_or(Ok(0)).ok()?;
+        let build = parts.next().transpose().ok()?;
+        if parts.next().is_some() {
+            return None;
+        }
+        Some(Self::new(major, minor, patch, build))
     }
 
     /// As `MMMmmmppp`, which Kong's PDK calls the version number.
     pub fn number(self) -> u32 {
-        u32::from(self.0) * 1_000_000 + u32::from(self.1) * 1000 + u32::from(self.2)
+        u32::from(self.major) * 1_000_000 + u32::from(self.minor) * 1000 + u32::from(self.patch)
     }
 }
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.0, self.1, self.2)?;
-        self.3.map_or(Ok(()), |build| write!(f, ".{build}"))
+        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)?;
+        self.build.map_or(Ok(()), |build| write!(f, ".{build}"))
     }
 }
 
@@ -58,16 +72,16 @@ pub fn simulated() -> Version {
 
 /// Whether the simulated version is this one or a later one.
 pub fn since(major: u16, minor: u16, patch: u16) -> bool {
-    simulated() >= Version(major, minor, patch, None)
+    simulated() >= Version::new(major, minor, patch, None)
 }
 
 /// Whether the simulated version is one of Kong Enterprise.
 pub fn is_enterprise() -> bool {
-    simulated().3.is_some()
+    simulated().build.is_some()
 }
 
 /// Whether the version is older than 0.9, which has another command line and a YAML file.
-pub fn is_ancient() -> bool {
+pub fn is_before_0_9() -> bool {
     !since(0, 9, 0)
 }
 
@@ -79,10 +93,10 @@ mod tests {
     fn an_executables_name_says_which_kong_it_is() {
         for (name, version) in [
             ("kong", Some(NEWEST)),
-            ("kong-2.8.5", Some(Version(2, 8, 5, None))),
-            ("kong-0.14", Some(Version(0, 14, 0, None))),
+            ("kong-2.8.5", Some(Version::new(2, 8, 5, None))),
+            ("kong-0.14", Some(Version::new(0, 14, 0, None))),
             ("kong-x", None),
-            ("kong-3.4.3.29", Some(Version(3, 4, 3, Some(29)))),
+            ("kong-3.4.3.29", Some(Version::new(3, 4, 3, Some(29)))),
             ("kong-1.2.3.4.5", None),
             ("kongx", None),
             ("kctl", None),

@@ -1,4 +1,4 @@
-//! Request bodies: JSON and forms, as one JSON value.
+//! Decodes the body of an Admin API request, JSON or a form, into one JSON value.
 
 use serde_json::{Map, Value, json};
 
@@ -11,44 +11,39 @@ pub struct DecodedBody {
     /// The fields.
     pub value: Value,
     /// Whether every value is text that the schema has to interpret.
-    pub textual: bool,
+    pub is_text: bool,
 }
 
 /// Decodes a body by its content type.
 pub fn decode(request: &Incoming) -> Result<DecodedBody, ApiError> {
-    let kind = request.content_type();
+    let content_type = request.content_type();
     if request.body.is_empty() {
         return Ok(DecodedBody {
             value: json!({}),
-            textual: false,
+            is_text: false,
         });
     }
-    if kind.starts_with("application/json") || kind.is_empty() {
-        let value: Value = serde_json::from_slice(&request.body).map_err(|_| ApiError {
-            status: 400,
-            body: json!({"message": "Cannot parse JSON body"}),
-        })?;
+    if content_type.starts_with("application/json") || content_type.is_empty() {
+        let value: Value = serde_json::from_slice(&request.body)
+            .map_err(|_| ApiError::plain(400, "Cannot parse JSON body"))?;
         // Lua has one kind of table, so an array is an object without named fields.
         let value = if value.is_object() { value } else { json!({}) };
         return Ok(DecodedBody {
             value,
-            textual: false,
+            is_text: false,
         });
     }
-    if kind.starts_with("application/x-www-form-urlencoded") {
+    if content_type.starts_with("application/x-www-form-urlencoded") {
         return Ok(DecodedBody {
-            value: form(&String::from_utf8_lossy(&request.body)),
-            textual: true,
+            value: parse_form(&String::from_utf8_lossy(&request.body)),
+            is_text: true,
         });
     }
-    Err(ApiError {
-        status: 415,
-        body: json!({"message": "Unsupported Media Type"}),
-    })
+    Err(ApiError::plain(415, "Unsupported Media Type"))
 }
 
-/// `a.b=1&c[]=2&c[]=3` as nested fields.
-pub fn form(text: &str) -> Value {
+/// Parses a form or query such as `a.b=1&c[]=2&c[]=3` into nested fields.
+pub fn parse_form(text: &str) -> Value {
     let mut root = Value::Object(Map::new());
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -57,21 +52,22 @@ pub fn form(text: &str) -> Value {
     root
 }
 
+/// Stores `value` under a dotted `key`. A key that has brackets, or is repeated, becomes a list.
 fn insert(root: &mut Value, key: &str, value: String) {
-    let mut at = root;
+    let mut parent = root;
     let parts: Vec<&str> = key.split('.').collect();
     for (depth, part) in parts.iter().enumerate() {
-        let (name, list) = match part.split_once('[') {
+        let (name, is_list) = match part.split_once('[') {
             Some((name, _)) => (name, true),
             None => (*part, false),
         };
-        let Some(fields) = at.as_object_mut() else {
+        let Some(fields) = parent.as_object_mut() else {
             return;
         };
         if depth + 1 == parts.len() {
             let slot = fields
                 .entry(name)
-                .or_insert(if list { json!([]) } else { Value::Null });
+                .or_insert(if is_list { json!([]) } else { Value::Null });
             match slot {
                 Value::Array(items) => items.push(Value::String(value)),
                 earlier @ Value::Null => *earlier = Value::String(value),
@@ -82,23 +78,21 @@ fn insert(root: &mut Value, key: &str, value: String) {
             }
             return;
         }
-        at = fields.entry(name).or_insert_with(|| json!({}));
+        parent = fields.entry(name).or_insert_with(|| json!({}));
     }
 }
 
-/// Undoes `%41` and `+`.
+/// Decodes URL escapes such as `%41` and `+`.
 pub fn unescape(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut at = 0;
     while at < bytes.len() {
-        let hex = bytes
+        let escaped_byte = bytes
             .get(at + 1..at + 3)
-            .and_then(|pair| std::str::from_utf8(pair).ok());
-        match (
-            bytes[at],
-            hex.and_then(|pair| u8::from_str_radix(pair, 16).ok()),
-        ) {
+            .and_then(|digits| std::str::from_utf8(digits).ok())
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match (bytes[at], escaped_byte) {
             (b'%', Some(byte)) => {
                 out.push(byte);
                 at += 3;

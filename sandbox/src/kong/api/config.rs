@@ -1,4 +1,5 @@
-//! `/config` of a node without a database.
+//! The Admin API's `/config`, which shows or replaces the declarative configuration of a node
+//! without a database.
 
 use std::rc::Rc;
 
@@ -8,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::{Answer, body, crud};
 use crate::kong::db::{ApiError, KINDS};
 use crate::kong::lua::Refusal;
-use crate::kong::lua::host::parse_with;
+use crate::kong::lua::host::parse_config;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 use crate::kong::{encoding, version};
@@ -39,17 +40,7 @@ fn show(node: &Node) -> Answer {
             .engine
             .read(kind, data.all(kind).cloned().collect())
             .map_err(|_| ApiError::unexpected())?;
-        for row in &mut rows {
-            for field in ["service", "route", "consumer"] {
-                if let Some(id) = row
-                    .get(field)
-                    .and_then(|reference| reference.get("id"))
-                    .cloned()
-                {
-                    row[field] = id;
-                }
-            }
-        }
+        rows.iter_mut().for_each(flatten_references);
         if !rows.is_empty() {
             root.insert(kind.to_owned(), Value::Array(rows));
         }
@@ -58,56 +49,88 @@ fn show(node: &Node) -> Answer {
     Ok((200, json!({"config": yaml})))
 }
 
-/// The configuration in a request, and whether Kong compares its hash.
-fn given(request: &Incoming) -> Result<(String, bool), ApiError> {
-    let kind = request.content_type();
+/// Turns `service: {id: ID}` into `service: ID`, as a declarative file has it.
+fn flatten_references(row: &mut Value) {
+    for field in ["service", "route", "consumer"] {
+        if let Some(id) = row[field].get("id").cloned() {
+            row[field] = id;
+        }
+    }
+}
+
+/// The configuration in a `POST /config`.
+struct PostedConfig {
+    text: String,
+    /// Whether Kong honours `check_hash` for this form of request.
+    can_check_hash: bool,
+}
+
+/// Finds the configuration in a request: the whole body, or its field `config`.
+fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
+    let content_type = request.content_type();
     let raw = String::from_utf8_lossy(&request.body).into_owned();
-    let form = if kind.starts_with("application/json") {
+    let form = if content_type.starts_with("application/json") {
         serde_json::from_str(&raw).map_err(|_| ApiError::plain(400, "Cannot parse JSON body"))?
-    } else if kind.starts_with("application/x-www-form-urlencoded") {
-        body::form(&raw)
+    } else if content_type.starts_with("application/x-www-form-urlencoded") {
+        body::parse_form(&raw)
     } else {
         Value::Null
     };
     if form.get("_format_version").is_some() {
-        return Ok((raw, false));
+        return Ok(PostedConfig {
+            text: raw,
+            can_check_hash: false,
+        });
     }
     let text = form["config"].as_str().map_or(raw, str::to_owned);
     if text.is_empty() {
         Err(ApiError::plain(400, "expected a declarative configuration"))
     } else {
-        Ok((text, true))
+        Ok(PostedConfig {
+            text,
+            can_check_hash: true,
+        })
     }
 }
 
 fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
-    let query = body::form(request.parts.uri.query().unwrap_or_default());
-    let (text, hashed) = given(request)?;
-    if hashed
+    let query = body::parse_form(request.parts.uri.query().unwrap_or_default());
+    let PostedConfig {
+        text,
+        can_check_hash,
+    } = read_posted_config(request)?;
+    if can_check_hash
         && query["check_hash"] == "1"
         && node.store().read()?.hash == encoding::md5(text.as_bytes())
     {
         return Ok((304, Value::Null));
     }
-    let wanted = query["flatten_errors"]
+
+    let flatten_option = query["flatten_errors"]
         .as_str()
         .unwrap_or_default()
         .to_lowercase();
-    let flat = version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&wanted.as_str());
-    let parsed = parse_with(node.engine.lua(), &text).map_err(|mut error| {
+    let should_flatten =
+        version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&flatten_option.as_str());
+    let parsed = parse_config(node.engine.lua(), &text).map_err(|mut error| {
         if error.is_thrown {
-            return crud::refused(Refusal::Thrown(error.text));
+            return crud::to_api_error(Refusal::Thrown(error.text));
         }
-        let entities = if flat { error.flatten() } else { None };
+        let entities = if should_flatten {
+            error.flatten()
+        } else {
+            None
+        };
         let mut answer = ApiError::invalid_declarative(error.message(), error.fields());
         if let Some(entities) = entities {
             answer.body["flattened_errors"] = entities;
         }
         answer
     })?;
-    let mut shown = Map::new();
+
+    let mut entities_by_kind = Map::new();
     for (kind, table) in &parsed.entities {
-        shown.insert(
+        entities_by_kind.insert(
             kind.clone(),
             table
                 .iter()
@@ -116,5 +139,5 @@ fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
         );
     }
     node.replace(parsed)?;
-    Ok((201, Value::Object(shown)))
+    Ok((201, Value::Object(entities_by_kind)))
 }

@@ -1,4 +1,10 @@
-//! Services, routes, consumers, plugins: `/KIND`, `/KIND/{key}`, and both below a parent.
+//! The Admin API's endpoints for services, routes, consumers, plugins and API keys.
+//!
+//! A path names a collection (`/plugins`) or one entity (`/plugins/{key}`), possibly below a parent
+//! (`/services/{key}/plugins`). A *key* is an entity's id or its name.
+//!
+//! A write is validated by the Lua schemas first, and then stored. Kong's errors differ between
+//! these forms of a path, and the handlers copy the differences.
 
 use std::rc::Rc;
 
@@ -23,6 +29,24 @@ fn kind_of(segment: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
+/// Like [`kind_of`], but API keys exist only while the plugin `key-auth` is loaded.
+fn available_kind(node: &Node, segment: &str) -> Option<(&'static str, &'static str)> {
+    let (kind, field) = kind_of(segment)?;
+    if kind == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
+        return None;
+    }
+    Some((kind, field))
+}
+
+fn can_nest(parent_kind: &str, child_kind: &str) -> bool {
+    matches!(
+        (parent_kind, child_kind),
+        ("services", "routes" | "plugins")
+            | ("routes", "plugins")
+            | ("consumers", "plugins" | "keyauth_credentials")
+    )
+}
+
 /// A request to one collection, perhaps below a parent.
 struct Target<'a> {
     node: &'a Node,
@@ -30,25 +54,13 @@ struct Target<'a> {
     kind: &'static str,
     /// Field and id of the parent.
     parent: Option<(&'static str, String)>,
-    /// Path of the collection, for `next`.
+    /// Path of the collection, for the link to its next page.
     path: String,
 }
 
 /// Serves a path; `None` when it names no collection of Kong's.
 pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
-    let key_auth = || {
-        node.engine
-            .host()
-            .conf
-            .loaded_plugins()
-            .iter()
-            .any(|name| name == "key-auth")
-    };
-    let known = |segment: &str| {
-        let found = kind_of(segment)?;
-        (found.0 != "keyauth_credentials" || key_auth()).then_some(found)
-    };
-    let (first, field) = known(segments.first()?)?;
+    let (first_kind, field) = available_kind(node, segments.first()?)?;
     let target = |kind, parent, path| Target {
         node,
         request,
@@ -57,25 +69,19 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
         path,
     };
     Some(match segments {
-        [_] => target(first, None, format!("/{}", segments[0])).collection(),
-        [_, key] => target(first, None, String::new()).member(key),
+        [_] => target(first_kind, None, format!("/{}", segments[0])).serve_collection(),
+        [_, key] => target(first_kind, None, String::new()).serve_entity(key),
         [_, key, field @ ("service" | "route" | "consumer")] => {
-            foreign(node, request, first, key, field)
+            serve_foreign_key(node, request, first_kind, key, field)
         }
         [_, key, child] | [_, key, child, _] => {
-            let (kind, _) = known(child)?;
-            let nests = matches!(
-                (first, kind),
-                ("services", "routes" | "plugins")
-                    | ("routes", "plugins")
-                    | ("consumers", "plugins" | "keyauth_credentials")
-            );
-            if !nests {
+            let (kind, _) = available_kind(node, child)?;
+            if !can_nest(first_kind, kind) {
                 return None;
             }
             let parent = match read(node) {
                 Ok(data) => data
-                    .find(first, key)
+                    .find(first_kind, key)
                     .and_then(|parent| parent["id"].as_str())
                     .map(str::to_owned),
                 Err(error) => return Some(Err(error)),
@@ -86,23 +92,23 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
             let path = format!("/{}/{key}/{child}", segments[0]);
             let target = target(kind, Some((field, parent)), path);
             match segments.get(3) {
-                Some(key) => target.member(key),
-                None => target.collection(),
+                Some(key) => target.serve_entity(key),
+                None => target.serve_collection(),
             }
         }
         _ => return None,
     })
 }
 
-/// Which page of a list is asked for.
+/// Reads the paging parameters from the request's query.
 pub fn page_query(request: &Incoming) -> PageQuery {
-    let args = body::form(request.parts.uri.query().unwrap_or_default());
+    let args = body::parse_form(request.parts.uri.query().unwrap_or_default());
     let arg = |name: &str| args[name].as_str().map(str::to_owned);
     PageQuery {
         size: arg("size"),
         offset: arg("offset"),
         tags: arg("tags"),
-        is_local: false,
+        is_dbless: false,
     }
 }
 
@@ -110,8 +116,14 @@ fn read(node: &Node) -> Result<Rc<Data>, ApiError> {
     Ok(node.store().read()?)
 }
 
-/// `/plugins/{id}/service` and its like: the entity another one refers to.
-fn foreign(node: &Node, request: &Incoming, kind: &str, key: &str, field: &str) -> Answer {
+/// Serves a path like `/plugins/{id}/service`: the entity that a foreign key refers to.
+fn serve_foreign_key(
+    node: &Node,
+    request: &Incoming,
+    kind: &str,
+    key: &str,
+    field: &str,
+) -> Answer {
     let data = read(node)?;
     let entity = data.find(kind, key).ok_or_else(ApiError::not_found)?;
     let id = entity[field]["id"]
@@ -128,11 +140,11 @@ fn foreign(node: &Node, request: &Incoming, kind: &str, key: &str, field: &str) 
         parent: None,
         path: String::new(),
     }
-    .member(id)
+    .serve_entity(id)
 }
 
 impl Target<'_> {
-    fn collection(&self) -> Answer {
+    fn serve_collection(&self) -> Answer {
         match self.request.parts.method {
             Method::GET | Method::HEAD => self.list(),
             Method::POST => self.create(),
@@ -140,13 +152,15 @@ impl Target<'_> {
         }
     }
 
-    fn member(&self, key: &str) -> Answer {
+    fn serve_entity(&self, key: &str) -> Answer {
         let key = body::unescape(key);
         match self.request.parts.method {
             Method::GET | Method::HEAD => {
                 let data = read(self.node)?;
-                let stored = self.in_scope(&data, &key).ok_or_else(ApiError::not_found)?;
-                Ok((200, self.shown(stored.clone())?))
+                let stored = self
+                    .find_in_scope(&data, &key)
+                    .ok_or_else(ApiError::not_found)?;
+                Ok((200, self.present(stored.clone())?))
             }
             Method::PATCH => self.update(&key),
             Method::PUT => self.upsert(&key),
@@ -155,63 +169,63 @@ impl Target<'_> {
         }
     }
 
-    /// The entity of that key, if it hangs on the parent of the path.
-    fn in_scope<'d>(&self, data: &'d Data, key: &str) -> Option<&'d Value> {
+    /// Finds the entity with this key, unless it belongs to another parent than that of the path.
+    fn find_in_scope<'d>(&self, data: &'d Data, key: &str) -> Option<&'d Value> {
         let entity = data.find(self.kind, key)?;
-        let fits = self
+        let has_right_parent = self
             .parent
             .as_ref()
             .is_none_or(|(field, id)| entity[field]["id"].as_str() == Some(id));
-        fits.then_some(entity)
+        has_right_parent.then_some(entity)
     }
 
-    fn as_read(&self, stored: Vec<Value>) -> Result<Vec<Value>, ApiError> {
+    /// Converts stored entities to the shape of the schemas that are loaded now.
+    fn present_all(&self, stored: Vec<Value>) -> Result<Vec<Value>, ApiError> {
         self.node
             .engine
             .read(self.kind, stored)
-            .map_err(|error| refused(Refusal::Thrown(error.to_string())))
+            .map_err(|error| to_api_error(Refusal::Thrown(error.to_string())))
     }
 
-    fn shown(&self, stored: Value) -> Result<Value, ApiError> {
-        self.as_read(vec![stored])?
+    fn present(&self, stored: Value) -> Result<Value, ApiError> {
+        self.present_all(vec![stored])?
             .pop()
             .ok_or_else(ApiError::not_found)
     }
 
     fn list(&self) -> Answer {
         let query = PageQuery {
-            is_local: !self.node.store().is_shared(),
+            is_dbless: !self.node.store().is_shared(),
             ..page_query(self.request)
         };
-        let args = body::form(self.request.parts.uri.query().unwrap_or_default());
-        if let Some(wanted) = args["custom_id"]
-            .as_str()
-            .filter(|_| self.path == "/consumers")
+        let args = body::parse_form(self.request.parts.uri.query().unwrap_or_default());
+        if self.path == "/consumers"
+            && let Some(custom_id) = args["custom_id"].as_str()
         {
-            if wanted.is_empty() {
+            if custom_id.is_empty() {
                 return Err(ApiError::plain(400, "custom_id must be an unempty string"));
             }
             let data = read(self.node)?;
             let found: Vec<&Value> = data
                 .all(self.kind)
-                .filter(|row| row["custom_id"] == wanted)
+                .filter(|row| row["custom_id"] == custom_id)
                 .collect();
             return Ok((200, json!({"data": found, "next": null})));
         }
+
         let scope: Scope<'_> = self
             .parent
             .as_ref()
             .map(|(field, id)| (*field, id.as_str()));
         let mut page = read(self.node)?.page(self.kind, scope, &query)?;
-        page.data = self.as_read(page.data)?;
-        Ok((
-            200,
-            page.answer(&self.path, self.parent.is_none().then_some(&query)),
-        ))
+        page.data = self.present_all(page.data)?;
+        // Below a parent, Kong's link to the next page loses the query.
+        let next_query = self.parent.is_none().then_some(&query);
+        Ok((200, page.answer(&self.path, next_query)))
     }
 
-    /// The decoded body, tied to the parent of the path.
-    fn fields(&self) -> Result<body::DecodedBody, ApiError> {
+    /// Decodes the body, and adds the reference to the parent of the path.
+    fn decode_body(&self) -> Result<body::DecodedBody, ApiError> {
         let mut decoded = body::decode(self.request)?;
         if let Some((field, id)) = &self.parent {
             decoded.value[*field] = json!({"id": id});
@@ -220,75 +234,88 @@ impl Target<'_> {
     }
 
     /// Refuses the write on a node without a database, which Kong does after it has validated the entity.
-    fn writable(&self, verb: &str, key: &str) -> Result<(), ApiError> {
+    fn ensure_writable(&self, verb: &str, key: &str) -> Result<(), ApiError> {
         if self.node.store().is_writable() {
             return Ok(());
         }
-        let by = name_field(self.kind).filter(|_| !is_id(key) && !key.is_empty());
+        let by = if key.is_empty() {
+            None
+        } else {
+            self.name_field_for(key)
+        };
         Err(ApiError::no_database(verb, self.kind, by))
     }
 
     fn create(&self) -> Answer {
-        let body::DecodedBody { value, textual } = self.fields()?;
-        let given = EntityInput {
+        let body::DecodedBody { value, is_text } = self.decode_body()?;
+        let input = EntityInput {
             value: &value,
-            is_text: textual,
+            is_text,
             by_name: false,
         };
         let entity = self
             .node
             .engine
-            .insert(self.kind, &given)
-            .map_err(refused)?;
-        self.writable("create", "")?;
+            .insert(self.kind, &input)
+            .map_err(to_api_error)?;
+        self.ensure_writable("create", "")?;
         let entity = self.commit(|data| data.create(self.kind, entity))?;
-        Ok((201, self.shown(entity)?))
+        Ok((201, self.present(entity)?))
     }
 
     fn update(&self, key: &str) -> Answer {
-        let patch = self.fields()?;
+        let patch = self.decode_body()?;
         let entity = self.commit(|data| {
-            let Some(stored) = self.in_scope(data, key) else {
+            let Some(stored) = self.find_in_scope(data, key) else {
                 // Kong looks for a plugin before it changes it, unless the request names the plugin.
-                let looked = self.parent.is_some()
+                let is_looked_up = self.parent.is_some()
                     || self.kind == "plugins" && patch.value["name"].is_null();
-                return Err(if looked {
+                return Err(if is_looked_up {
                     ApiError::not_found()
                 } else {
                     self.missing(key)
                 });
             };
-            let given = EntityInput {
+            let input = EntityInput {
                 value: &patch.value,
-                is_text: patch.textual,
+                is_text: patch.is_text,
                 by_name: !is_id(key),
             };
             let mut merged = self
                 .node
                 .engine
-                .update(self.kind, stored, &given)
-                .map_err(refused)?;
-            self.writable("update", key)?;
-            if given.by_name {
+                .update(self.kind, stored, &input)
+                .map_err(to_api_error)?;
+            self.ensure_writable("update", key)?;
+            if input.by_name {
                 merged["id"] = stored["id"].clone();
             } else if merged["id"] != stored["id"] {
                 return Err(self.missing(key));
             }
             data.put(self.kind, merged)
         })?;
-        Ok((200, self.shown(entity)?))
+        Ok((200, self.present(entity)?))
+    }
+
+    /// The field that holds `key` if the key is a name. `None` if it is an id.
+    fn name_field_for(&self, key: &str) -> Option<&'static str> {
+        if is_id(key) {
+            None
+        } else {
+            name_field(self.kind)
+        }
     }
 
     fn missing(&self, key: &str) -> ApiError {
-        ApiError::missing(name_field(self.kind).filter(|_| !is_id(key)), key)
+        ApiError::missing(self.name_field_for(key), key)
     }
 
     fn upsert(&self, key: &str) -> Answer {
-        let mut fields = self.fields()?;
+        let mut fields = self.decode_body()?;
         let entity = self.commit(|data| {
-            // The entity may belong to another parent before.
+            // The lookup ignores the path's parent, because the entity may move from another one.
             let stored = data.find(self.kind, key);
-            match name_field(self.kind).filter(|_| !is_id(key)) {
+            match self.name_field_for(key) {
                 Some(name) => fields.value[name] = json!(key),
                 None => fields.value["id"] = json!(key),
             }
@@ -296,18 +323,18 @@ impl Target<'_> {
             if let Some(stored) = stored {
                 fields.value["id"] = stored["id"].clone();
             }
-            let given = EntityInput {
+            let input = EntityInput {
                 value: &fields.value,
-                is_text: fields.textual,
+                is_text: fields.is_text,
                 by_name: !is_id(key),
             };
             let entity = self
                 .node
                 .engine
-                .upsert(self.kind, &given)
-                .map_err(refused)?;
-            self.writable("create or update", key)?;
-            if given.by_name && !exists && data.has(self.kind, &entity["id"]) {
+                .upsert(self.kind, &input)
+                .map_err(to_api_error)?;
+            self.ensure_writable("create or update", key)?;
+            if input.by_name && !exists && data.has(self.kind, &entity["id"]) {
                 return Err(ApiError::duplicate_key(
                     name_field(self.kind).unwrap_or("id"),
                     key,
@@ -315,12 +342,12 @@ impl Target<'_> {
             }
             data.put(self.kind, entity)
         })?;
-        Ok((200, self.shown(entity)?))
+        Ok((200, self.present(entity)?))
     }
 
     fn delete(&self, key: &str) -> Answer {
         let Some(id) = self
-            .in_scope(&*read(self.node)?, key)
+            .find_in_scope(&*read(self.node)?, key)
             .map(|entity| entity["id"].clone())
         else {
             // Below a parent, Kong looks for the entity first.
@@ -330,11 +357,12 @@ impl Target<'_> {
                 Ok((204, Value::Null))
             };
         };
-        self.writable("remove", key)?;
+        self.ensure_writable("remove", key)?;
         self.commit(|data| data.delete(self.kind, id.as_str().unwrap_or_default()))?;
         Ok((204, Value::Null))
     }
 
+    /// Writes to the datastore and notifies the node's workers.
     fn commit<T>(
         &self,
         change: impl FnOnce(&mut Data) -> Result<T, ApiError>,
@@ -349,8 +377,8 @@ fn is_id(key: &str) -> bool {
     uuid::Uuid::parse_str(key).is_ok()
 }
 
-/// A schema's refusal as the Admin API words it.
-pub fn refused(refusal: Refusal) -> ApiError {
+/// Converts a schema's refusal into the Admin API's error. Logs it if Lua code threw.
+pub fn to_api_error(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Fields(fields) => ApiError::schema_violation(fields),
         Refusal::Unresolved(fields) => ApiError::unresolved(fields),

@@ -9,19 +9,12 @@ use http::{HeaderValue, header};
 use crate::kong::node::Node;
 use crate::kong::version;
 
-/// `None` if the plugin is not loaded: then the path does not exist.
+/// Answers a scrape. `None` if the plugin is not loaded: then the path does not exist.
 pub fn answer(node: &Node) -> Option<Response> {
-    if node
-        .engine
-        .host()
-        .conf
-        .loaded_plugins()
-        .iter()
-        .all(|name| name != "prometheus")
-    {
+    if !node.engine.host().conf.has_plugin("prometheus") {
         return None;
     }
-    let mut response = Response::new(Body::from(text(node)));
+    let mut response = Response::new(Body::from(render(node)));
     let kind = HeaderValue::from_static("text/plain; charset=UTF-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
@@ -30,31 +23,32 @@ pub fn answer(node: &Node) -> Option<Response> {
     Some(response)
 }
 
-fn text(node: &Node) -> String {
+/// Renders the metrics in Prometheus' text format.
+fn render(node: &Node) -> String {
     let mut text = String::new();
-    let mut say =
-        |name: &str, help: &str, kind: &str, rows: &mut dyn Iterator<Item = (String, u64)>| {
-            let mut rows = rows.peekable();
-            if rows.peek().is_some() {
-                let _ = write!(
-                    text,
-                    "# HELP kong_{name} {help}\n# TYPE kong_{name} {kind}\n"
-                );
-            }
-            for (labels, value) in rows {
-                let _ = writeln!(text, "kong_{name}{labels} {value}");
-            }
-        };
-    let reachable = u64::from(!node.store().is_shared() || node.store().reachable());
-    let one = (String::new(), reachable);
-    say(
-        "datastore_reachable",
-        "Datastore reachable from Kong, 0 is unreachable",
-        "gauge",
-        &mut std::iter::once(one),
-    );
+
+    let is_reachable = !node.store().is_shared() || node.store().is_reachable();
+    let help = "Datastore reachable from Kong, 0 is unreachable";
+    write_header(&mut text, "datastore_reachable", help, "gauge");
+    let _ = writeln!(text, "kong_datastore_reachable {}", u64::from(is_reachable));
+
     // Since 3.0, Kong only shows the counted requests while the plugin is configured anywhere.
-    let told = node.configures("prometheus") || !version::since(3, 0, 0);
+    if node.has_enabled_config("prometheus") || !version::since(3, 0, 0) {
+        write_response_counts(&mut text, node);
+    }
+
+    let help = "Number of nginx-lua-prometheus errors";
+    write_header(&mut text, "nginx_metric_errors_total", help, "counter");
+    text.push_str("kong_nginx_metric_errors_total 0\n");
+    text
+}
+
+fn write_response_counts(text: &mut String, node: &Node) {
+    let counts = node.shared.response_counts();
+    if counts.is_empty() {
+        return;
+    }
+
     let (name, help) = if version::since(3, 0, 0) {
         (
             "http_requests_total",
@@ -63,19 +57,15 @@ fn text(node: &Node) -> String {
     } else {
         ("http_status", "HTTP status codes per service/route in Kong")
     };
-    let counted = node.shared.counted().into_iter().filter(|_| told);
-    say(
-        name,
-        help,
-        "counter",
-        &mut counted.map(|(labels, value)| (format!("{{{labels}}}"), value)),
+    write_header(text, name, help, "counter");
+    for (labels, count) in counts {
+        let _ = writeln!(text, "kong_{name}{{{labels}}} {count}");
+    }
+}
+
+fn write_header(text: &mut String, name: &str, help: &str, kind: &str) {
+    let _ = write!(
+        text,
+        "# HELP kong_{name} {help}\n# TYPE kong_{name} {kind}\n"
     );
-    let none = (String::new(), 0);
-    say(
-        "nginx_metric_errors_total",
-        "Number of nginx-lua-prometheus errors",
-        "counter",
-        &mut std::iter::once(none),
-    );
-    text
 }

@@ -1,4 +1,4 @@
-//! Admin API routes that plugins add.
+//! Serves the routes that plugins add to the Admin API with their `api.lua`.
 
 use std::rc::Rc;
 
@@ -15,12 +15,13 @@ pub async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
     let thread = node.engine.coroutine("api").ok()?;
     match drive(&thread, lua_request.table()).await {
         CoroutineStop::Finished(values) => {
-            let known = values
+            // The Lua side returns `false` if no plugin has a route for the path.
+            let has_route = values
                 .into_iter()
                 .next()
                 .and_then(|value| value.as_boolean())
                 .unwrap_or(true);
-            known.then(|| lua_request.response())
+            has_route.then(|| lua_request.response())
         }
         CoroutineStop::Failed(error) => {
             crate::kong::log::write(

@@ -1,10 +1,10 @@
-//! `GET /`, `/status` and `/plugins/enabled`.
+//! The endpoints at which a node describes itself: `GET /`, `/status` and `/plugins/enabled`.
 
 use std::rc::Rc;
 
 use serde_json::{Map, Value, json};
 
-use super::{Answer, tail};
+use super::{Answer, log_context};
 use crate::kong::db::ApiError;
 use crate::kong::lua::host::hostname;
 use crate::kong::nginx::Incoming;
@@ -12,111 +12,127 @@ use crate::kong::node::Node;
 use crate::kong::version::{simulated, since};
 use crate::kong::{log, plugin_servers};
 
-/// What a node reports about itself.
+/// Kong's shared dictionaries: name, capacity in MiB, used MiB. The stand-in reports fixed figures.
+const SHARED_DICTS: [(&str, &str, &str); 11] = [
+    ("kong", "5.00", "0.04"),
+    ("kong_locks", "8.00", "0.06"),
+    ("kong_healthchecks", "5.00", "0.04"),
+    ("kong_cluster_events", "5.00", "0.04"),
+    ("kong_rate_limiting_counters", "12.00", "0.08"),
+    ("kong_core_db_cache", "128.00", "0.76"),
+    ("kong_core_db_cache_miss", "12.00", "0.08"),
+    ("kong_db_cache", "128.00", "0.76"),
+    ("kong_db_cache_miss", "12.00", "0.08"),
+    ("kong_secrets", "5.00", "0.04"),
+    ("prometheus_metrics", "5.00", "0.04"),
+];
+
+/// Answers `GET /` with the fields that the simulated version of Kong has.
 pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     let host = node.engine.host();
-    // Kong 3.9 tries to encode the server's process with its configuration.
-    if since(3, 9, 0) && host.worker_id.get() == Some(0) && plugin_servers::are_started(&host.conf)
+    // A bug of Kong 3.9: the worker that runs a plugin server tries to encode the server's process
+    // as part of the configuration, and fails.
+    if since(3, 9, 0)
+        && host.worker_id.get() == Some(0)
+        && plugin_servers::has_start_command(&host.conf)
     {
         return Err(ApiError::unexpected());
     }
 
-    let mut available = Map::new();
-    let mut names = Vec::new();
-    for (name, version, priority) in node
-        .engine
-        .available()
-        .map_err(|_| ApiError::unexpected())?
-    {
-        // A PRIORITY that passed the loader is integral.
-        #[allow(clippy::cast_possible_truncation)]
-        let priority = priority as i64;
-        names.push(name.clone());
-        let shown = if since(3, 0, 0) {
-            json!({"version": version, "priority": priority})
-        } else {
-            json!(true)
-        };
-        available.insert(name, shown);
-    }
-    let mut pids = Map::new();
-    let mut workers = Vec::new();
-    for number in 0..node.workers {
-        match node.shared.worker(number) {
-            Some(pid) => workers.push(pid),
-            None if !since(2, 3, 3) => {}
-            None => log::write(
-                "error",
-                &format!(
-                    "*2 [lua] kong.lua:102: fn(): could not get worker process id for worker #{number}: not found{}",
-                    tail(request)
-                ),
-            ),
-        }
-    }
-    let seeds: Map<String, Value> = workers
-        .iter()
-        .map(|pid| (format!("pid: {pid}"), json!(pid)))
-        .collect();
-    if !workers.is_empty() {
-        pids.insert("workers".to_owned(), json!(workers));
-    }
-    pids.insert("master".to_owned(), json!(node.master));
+    let available = available_on_server(node)?;
+    let workers = worker_pids(node, request);
     let data = node.store().read()?;
-    let available = if since(0, 9, 0) {
-        Value::Object(available)
-    } else {
-        json!(names)
-    };
-    let mut shown = json!({
+    let mut body = json!({
         "plugins": {"available_on_server": available, "enabled_in_cluster": data.plugin_names()},
         "hostname": hostname(), "version": simulated().to_string(), "tagline": "Welcome to kong",
         "lua_version": "LuaJIT 2.1-20231117",
     });
     if since(0, 6, 0) {
-        shown["timers"] = json!({"pending": 1, "running": 641});
-        shown["configuration"] = host.conf.to_json();
+        body["timers"] = json!({"pending": 1, "running": 641});
+        body["configuration"] = host.conf.to_json();
     }
     if since(0, 11, 0) {
-        shown["node_id"] = json!(host.node_id);
+        body["node_id"] = json!(host.node_id);
     }
     if since(2, 3, 3) {
-        shown["pids"] = json!(pids);
+        let mut pids = Map::new();
+        if !workers.is_empty() {
+            pids.insert("workers".to_owned(), json!(workers));
+        }
+        pids.insert("master".to_owned(), json!(node.master));
+        body["pids"] = json!(pids);
     } else if since(0, 10, 0) {
-        shown["prng_seeds"] = json!(seeds);
+        // These versions show their workers' pids only in the keys of the random seeds.
+        let seeds: Map<String, Value> = workers
+            .iter()
+            .map(|pid| (format!("pid: {pid}"), json!(pid)))
+            .collect();
+        body["prng_seeds"] = json!(seeds);
     }
     if since(3, 6, 0) {
-        shown["edition"] = json!("community");
+        body["edition"] = json!("community");
     }
-    Ok((200, shown))
+    Ok((200, body))
 }
 
-/// Names of the loaded plugins.
-pub fn enabled(node: &Rc<Node>) -> Answer {
-    let names = node
+/// The loaded plugins: a list of names before Kong 0.9, then a map, and since 3.0 with versions.
+fn available_on_server(node: &Node) -> Result<Value, ApiError> {
+    let plugins = node
         .engine
-        .available()
+        .loaded_plugins()
         .map_err(|_| ApiError::unexpected())?;
-    let names: Vec<String> = names.into_iter().map(|(name, _, _)| name).collect();
+    if !since(0, 9, 0) {
+        return Ok(plugins.into_iter().map(|plugin| plugin.name).collect());
+    }
+
+    let mut by_name = Map::new();
+    for plugin in plugins {
+        // A PRIORITY that passed the loader is integral.
+        #[allow(clippy::cast_possible_truncation)]
+        let priority = plugin.priority as i64;
+        let details = if since(3, 0, 0) {
+            json!({"version": plugin.version, "priority": priority})
+        } else {
+            json!(true)
+        };
+        by_name.insert(plugin.name, details);
+    }
+    Ok(Value::Object(by_name))
+}
+
+/// Reads the workers' pids from shared memory. A failed reload erases them, which Kong logs here.
+fn worker_pids(node: &Node, request: &Incoming) -> Vec<u64> {
+    let mut pids = Vec::new();
+    for number in 0..node.workers {
+        match node.shared.worker(number) {
+            Some(pid) => pids.push(pid),
+            None if !since(2, 3, 3) => {}
+            None => log::write(
+                "error",
+                &format!(
+                    "*2 [lua] kong.lua:102: fn(): could not get worker process id for worker \
+                     #{number}: not found{}",
+                    log_context(request)
+                ),
+            ),
+        }
+    }
+    pids
+}
+
+/// Answers `GET /plugins/enabled` with the names of the loaded plugins.
+pub fn enabled(node: &Rc<Node>) -> Answer {
+    let plugins = node
+        .engine
+        .loaded_plugins()
+        .map_err(|_| ApiError::unexpected())?;
+    let names: Vec<String> = plugins.into_iter().map(|plugin| plugin.name).collect();
     Ok((200, json!({"enabled_plugins": names})))
 }
 
-/// Memory, connections, and the state of the datastore.
+/// Answers `GET /status` with memory, connections, and the state of the datastore.
 pub fn status(node: &Rc<Node>) -> Value {
-    let dicts = [
-        ("kong", "5.00", "0.04"),
-        ("kong_locks", "8.00", "0.06"),
-        ("kong_healthchecks", "5.00", "0.04"),
-        ("kong_cluster_events", "5.00", "0.04"),
-        ("kong_rate_limiting_counters", "12.00", "0.08"),
-        ("kong_core_db_cache", "128.00", "0.76"),
-        ("kong_core_db_cache_miss", "12.00", "0.08"),
-        ("kong_db_cache", "128.00", "0.76"),
-        ("kong_db_cache_miss", "12.00", "0.08"),
-        ("kong_secrets", "5.00", "0.04"),
-        ("prometheus_metrics", "5.00", "0.04"),
-    ];
-    let dicts: Map<String, Value> = dicts
+    let dicts: Map<String, Value> = SHARED_DICTS
         .into_iter()
         .map(|(name, capacity, used)| {
             (
@@ -139,7 +155,7 @@ pub fn status(node: &Rc<Node>) -> Value {
         },
     });
     if node.store().is_shared() {
-        answer["database"] = json!({"reachable": node.store().reachable()});
+        answer["database"] = json!({"reachable": node.store().is_reachable()});
     } else {
         let hash = node
             .store()

@@ -1,4 +1,4 @@
-//! `/schemas`.
+//! The Admin API's `/schemas`: shows the schemas of plugins and entities, and validates entities.
 
 use std::rc::Rc;
 
@@ -10,14 +10,12 @@ use crate::kong::lua::complete;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
-fn missing(what: &str, name: &str) -> ApiError {
-    ApiError {
-        status: 404,
-        body: json!({"message": format!("No {what} named '{name}'")}),
-    }
+fn not_found(what: &str, name: &str) -> ApiError {
+    ApiError::plain(404, &format!("No {what} named '{name}'"))
 }
 
-/// The schema of a loaded plugin: `plugins`, or `configs` for its configuration alone.
+/// Shows the schema of a loaded plugin. `kind` is `plugins` for the whole schema, or `configs` for
+/// that of its configuration alone.
 pub fn plugin(node: &Rc<Node>, kind: &str, name: &str) -> Answer {
     if name == "validate" {
         return Err(ApiError::method_not_allowed());
@@ -28,7 +26,7 @@ pub fn plugin(node: &Rc<Node>, kind: &str, name: &str) -> Answer {
         .map_err(|_| ApiError::unexpected())?;
     schema
         .map(|schema| (200, schema))
-        .ok_or_else(|| missing("plugin", name))
+        .ok_or_else(|| not_found("plugin", name))
 }
 
 /// The schema of one of Kong's own entities.
@@ -39,15 +37,15 @@ pub fn entity(node: &Rc<Node>, name: &str) -> Answer {
         .map_err(|_| ApiError::unexpected())?;
     schema
         .map(|schema| (200, schema))
-        .ok_or_else(|| missing("entity", name))
+        .ok_or_else(|| not_found("entity", name))
 }
 
 /// Validates an entity without storing it.
 pub fn validate(node: &Rc<Node>, request: &Incoming, kind: &str) -> Answer {
     if !KINDS.contains(&kind) {
-        return Err(missing("entity", kind));
+        return Err(not_found("entity", kind));
     }
     let fields = body::decode(request)?;
-    complete(node.engine.lua(), kind, &fields.value, fields.textual).map_err(crud::refused)?;
+    complete(node.engine.lua(), kind, &fields.value, fields.is_text).map_err(crud::to_api_error)?;
     Ok((200, json!({"message": "schema validation successful"})))
 }

@@ -19,13 +19,16 @@ pub fn handle(request: &Incoming, key: &[&str]) -> Option<Answer> {
         return Some(Err(ApiError::method_not_allowed()));
     }
     match key {
-        [] => Some(Ok((200, json!({"data": [default()], "next": null})))),
-        [key] if ["default", DEFAULT_ID].contains(key) => Some(Ok((200, default()))),
+        [] => Some(Ok((
+            200,
+            json!({"data": [default_workspace()], "next": null}),
+        ))),
+        [key] if ["default", DEFAULT_ID].contains(key) => Some(Ok((200, default_workspace()))),
         [_] => Some(Err(ApiError::not_found())),
         _ => None,
     }
 }
 
-fn default() -> Value {
+fn default_workspace() -> Value {
     json!({"id": DEFAULT_ID, "name": "default", "comment": null, "created_at": 1_600_000_000, "config": {}, "meta": {}})
 }

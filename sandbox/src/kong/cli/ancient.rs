@@ -1,4 +1,6 @@
 //! The command line of Kong before 0.9, as far as agents use it.
+//!
+//! These versions read a YAML file, which also contains the text of nginx.conf.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -38,8 +40,8 @@ pub fn main(words: &[String]) -> ExitCode {
         }
     };
     match outcome {
-        Ok(said) => {
-            println!("[OK] {said}");
+        Ok(message) => {
+            println!("[OK] {message}");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -49,46 +51,48 @@ pub fn main(words: &[String]) -> ExitCode {
     }
 }
 
-fn file(words: &[String]) -> PathBuf {
-    let at = words
+/// The file that `-c` names, or the default one.
+fn config_path(words: &[String]) -> PathBuf {
+    let flag_index = words
         .iter()
         .position(|word| matches!(word.as_str(), "-c" | "--config"));
-    let path = at
-        .and_then(|at| words.get(at + 1))
+    let path = flag_index
+        .and_then(|flag_index| words.get(flag_index + 1))
         .map_or(DEFAULT_FILE, String::as_str);
     std::path::absolute(path).unwrap_or_else(|_| path.into())
 }
 
-fn read(path: &Path) -> Result<(Conf, String), String> {
+/// Returns the settings in the file, and its text for nginx.conf.
+fn read_config(path: &Path) -> Result<(Conf, String), String> {
     let text = std::fs::read_to_string(path)
         .map_err(|_| format!("No configuration file at: {}", path.display()))?;
-    let conf = Conf::of_yaml(&text).map_err(|errors| errors.join("\n"))?;
+    let conf = Conf::from_yaml(&text).map_err(|errors| errors.join("\n"))?;
     Ok((conf, yaml::nginx(&text)))
 }
 
 fn start(words: &[String]) -> Result<&'static str, String> {
-    let path = file(words);
-    let (conf, nginx) = read(&path)?;
-    let there = conf.prefix();
-    if prefix::running_master(&there).is_some() {
+    let path = config_path(words);
+    let (conf, nginx_conf) = read_config(&path)?;
+    let prefix_dir = conf.prefix();
+    if prefix::running_master(&prefix_dir).is_some() {
         return Err("Kong is currently running".to_owned());
     }
     prefix::create(&conf)
-        .and_then(|_| std::fs::write(there.join("nginx.conf"), nginx))
+        .and_then(|_| std::fs::write(prefix_dir.join("nginx.conf"), nginx_conf))
         .map_err(|e| e.to_string())?;
-    lifecycle::launch(&conf, &there, Some(&path))
+    lifecycle::launch(&conf, &prefix_dir, Some(&path))
         .map_err(|error| format!("{error}\n[ERR] Could not start Kong"))?;
     Ok("Started")
 }
 
 /// Makes the master read the configuration file again. nginx.conf stays as it was written at the start.
 fn reload(words: &[String]) -> Result<&'static str, String> {
-    let (conf, nginx) = read(&file(words))?;
+    let (conf, nginx_conf) = read_config(&config_path(words))?;
     if prefix::running_master(&conf.prefix()).is_none() {
         return Err("Kong is not running".to_owned());
     }
     if !version::since(0, 6, 0) {
-        std::fs::write(conf.prefix().join("nginx.conf"), nginx).map_err(|e| e.to_string())?;
+        std::fs::write(conf.prefix().join("nginx.conf"), nginx_conf).map_err(|e| e.to_string())?;
     }
     if signaller::reload(&conf) {
         Ok("Reloaded")
@@ -98,8 +102,8 @@ fn reload(words: &[String]) -> Result<&'static str, String> {
 }
 
 fn stop(words: &[String], signal: Signal) -> Result<&'static str, String> {
-    let (conf, _) = read(&file(words))?;
+    let (conf, _) = read_config(&config_path(words))?;
     signaller::send(&conf.prefix(), signal);
-    lifecycle::gone_within(&conf.prefix(), lifecycle::RESTART_WAIT);
+    lifecycle::wait_for_exit(&conf.prefix(), lifecycle::RESTART_WAIT);
     Ok("Stopped")
 }

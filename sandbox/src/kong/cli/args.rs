@@ -1,4 +1,4 @@
-//! Flags of all commands; each command looks at those it knows.
+//! Parses the flags of all `kong` commands. Each command reads only the flags that it knows.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub struct Args {
     pub verbose: bool,
     /// `--vv`.
     pub debug: bool,
-    /// Everything that is no flag.
+    /// The positional arguments.
     pub words: Vec<String>,
 }
 
@@ -34,12 +34,12 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Args, String> {
             args.words.push(word);
             continue;
         }
-        let (flag, joined) = match word.split_once('=') {
+        let (flag, inline_value) = match word.split_once('=') {
             Some((flag, value)) => (flag.to_owned(), Some(value.to_owned())),
             None => (word.clone(), None),
         };
         let mut value = || {
-            joined
+            inline_value
                 .clone()
                 .or_else(|| words.next())
                 .ok_or(format!("expected a value for {flag}"))
@@ -47,20 +47,24 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Args, String> {
         match flag.trim_start_matches('-') {
             "c" | "conf" => args.conf = Some(PathBuf::from(value()?)),
             "p" | "prefix" => {
-                let given = PathBuf::from(value()?);
-                args.prefix = Some(std::path::absolute(&given).unwrap_or(given));
+                let path = PathBuf::from(value()?);
+                args.prefix = Some(std::path::absolute(&path).unwrap_or(path));
             }
             "t" | "timeout" => {
                 args.timeout = Some(value()?.parse().map_err(|_| "timeout is not a number")?)
             }
             "w" | "wait" => args.wait = Some(value()?.parse().map_err(|_| "wait is not a number")?),
             "nginx-conf" => args.template = Some(PathBuf::from(value()?)),
+            // These flags have no effect in the stand-in, but their values must be consumed.
             "nginx-conf-flags" | "db-timeout" | "lock-timeout" => {
                 value()?;
             }
             "a" | "all" => args.all = true,
             "v" => args.verbose = true,
-            "vv" => (args.verbose, args.debug) = (true, true),
+            "vv" => {
+                args.verbose = true;
+                args.debug = true;
+            }
             "run-migrations" | "y" | "yes" | "q" | "quiet" | "f" | "force" => {}
             other => return Err(format!("{other}: unknown option")),
         }

@@ -1,7 +1,7 @@
-//! The small commands: check, drain, health, prepare, version.
+//! The small `kong` commands: `check`, `drain`, `health`, `prepare` and `version`.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,17 +10,19 @@ use super::{CommandError, Outcome, Output, loading, verbose};
 use crate::kong::conf::{Conf, DEFAULT_FILES, Sources};
 use crate::kong::{log, prefix, version};
 
+const DRAIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// `kong version`.
 pub fn version(args: &Args, output: &mut Output) -> Outcome {
     if args.all {
-        output.say(format!(
+        output.print(format!(
             "Kong: {}\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117",
             version::simulated()
         ));
     } else if version::is_enterprise() {
-        output.say(format!("Kong Enterprise {}", version::simulated()));
+        output.print(format!("Kong Enterprise {}", version::simulated()));
     } else {
-        output.say(version::simulated().to_string());
+        output.print(version::simulated().to_string());
     }
     Ok(())
 }
@@ -31,30 +33,30 @@ pub fn check(args: &Args, output: &mut Output) -> Outcome {
         .words
         .first()
         .map_or_else(|| PathBuf::from(DEFAULT_FILES[0]), PathBuf::from);
-    let complain = |errors: Vec<String>| {
-        let lines: String = errors
-            .iter()
-            .map(|error| format!("{} [error] {error}\n", log::timestamp()))
-            .collect();
-        CommandError::Plain(lines)
-    };
-    let text = Conf::read_file(&path).map_err(|error| complain(vec![error]))?;
-    verbose::reading(args, &path);
+    let text = Conf::read_file(&path).map_err(|error| as_log_lines(vec![error]))?;
+    verbose::print_source(args, &path);
     let conf = Conf::load(&Sources {
         text: Some(&text),
         environment: true,
         prefix: None,
     })
-    .map_err(complain)?;
-    verbose::configuration(args, &conf);
-    output.say(format!("configuration at {} is valid", path.display()));
+    .map_err(as_log_lines)?;
+    verbose::print_configuration(args, &conf);
+    output.print(format!("configuration at {} is valid", path.display()));
     Ok(())
+}
+
+fn as_log_lines(errors: Vec<String>) -> CommandError {
+    let lines = errors
+        .iter()
+        .map(|error| format!("{} [error] {error}\n", log::timestamp()));
+    CommandError::Plain(lines.collect())
 }
 
 /// `kong prepare`: regenerates the prefix and sends no signal.
 pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
-    create(&conf, output)?;
+    create_prefix(&conf, output)?;
     prefix::prepare(&conf, args.template.as_deref()).map_err(|error| {
         format!(
             "could not prepare Kong prefix at {}: {error}",
@@ -64,17 +66,17 @@ pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
     Ok(())
 }
 
-/// Creates what a prefix lacks, and says so at the end of the output if that was everything.
-pub fn create(conf: &Conf, output: &mut Output) -> Outcome {
+/// Creates the missing files of a prefix. If the prefix itself was missing, the output says so.
+pub fn create_prefix(conf: &Conf, output: &mut Output) -> Outcome {
     let prefix = conf.prefix();
-    let new = prefix::create(conf).map_err(|error| {
+    let is_new = prefix::create(conf).map_err(|error| {
         format!(
             "could not prepare Kong prefix at {}: {error}",
             prefix.display()
         )
     })?;
-    if new {
-        output.say_last(format!(
+    if is_new {
+        output.print_last(format!(
             "prefix directory {} not found, trying to create it",
             prefix.display()
         ));
@@ -85,19 +87,21 @@ pub fn create(conf: &Conf, output: &mut Output) -> Outcome {
 /// `kong health`: only checks whether the pid file's process is alive.
 pub fn health(args: &Args, output: &mut Output) -> Outcome {
     let prefix = loading::prefix(args)?;
-    let shown = prefix.display();
+    let location = prefix.display();
     if !prefix.exists() {
-        return Err(format!("no such prefix: {shown}").into());
+        return Err(format!("no such prefix: {location}").into());
     }
     if !prefix::kong_env(&prefix).exists() {
-        return Err(format!("Kong is not running at {shown}").into());
+        return Err(format!("Kong is not running at {location}").into());
     }
     if prefix::running_master(&prefix).is_some() {
-        output.say(format!("nginx.......running\n\nKong is healthy at {shown}"));
+        output.print(format!(
+            "nginx.......running\n\nKong is healthy at {location}"
+        ));
         return Ok(());
     }
-    output.say("nginx.......not running");
-    Err(format!("Kong is not running at {shown}").into())
+    output.print("nginx.......not running");
+    Err(format!("Kong is not running at {location}").into())
 }
 
 /// `kong drain`: sends a request to the first status listener; exits 0 even if that fails.
@@ -108,27 +112,29 @@ pub fn drain(args: &Args, output: &mut Output) -> Outcome {
         .iter()
         .find(|listener| !listener.ssl)
     else {
-        output.say("No status listeners found in configuration.");
+        output.print("No status listeners found in configuration.");
         return Ok(());
     };
-    let call = || -> std::io::Result<bool> {
-        let mut stream = TcpStream::connect_timeout(&listener.address, Duration::from_secs(5))?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        let body = "{\"status\":\"draining\"}";
-        write!(
-            stream,
-            "POST /status HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-            listener.address,
-            body.len()
-        )?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer.starts_with("HTTP/1.1 204"))
-    };
-    match call() {
-        Ok(true) => output.say("Kong's status successfully changed to 'draining'"),
-        Ok(false) => output.say("Failed to send request to Kong"),
-        Err(error) => output.say(format!("Failed to send request to Kong: {error}")),
+    match request_drain(listener.address) {
+        Ok(true) => output.print("Kong's status successfully changed to 'draining'"),
+        Ok(false) => output.print("Failed to send request to Kong"),
+        Err(error) => output.print(format!("Failed to send request to Kong: {error}")),
     }
     Ok(())
+}
+
+/// Asks the Status API at `address` to drain. Returns whether it agreed.
+fn request_drain(address: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect_timeout(&address, DRAIN_REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(DRAIN_REQUEST_TIMEOUT))?;
+    let body = "{\"status\":\"draining\"}";
+    write!(
+        stream,
+        "POST /status HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        body.len()
+    )?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer.starts_with("HTTP/1.1 204"))
 }

@@ -20,8 +20,9 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         }
         _ => return Err("missing or unknown command for kong config".into()),
     };
+
     let conf = loading::prefix_conf(args)?;
-    commands::create(&conf, output)?;
+    commands::create_prefix(&conf, output)?;
     let search = paths::command_line(&conf);
     let host = Rc::new(Host::new(
         conf,
@@ -32,6 +33,6 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     host.worker_id.set(Some(0));
     let engine = Engine::new(host, &search).map_err(|error| error.to_string())?;
     engine.config_parse()?;
-    output.say("parse successful");
+    output.print("parse successful");
     Ok(())
 }

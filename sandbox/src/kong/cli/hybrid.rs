@@ -5,15 +5,13 @@ use std::path::Path;
 use super::args::Args;
 use super::{Outcome, Output};
 
-/// Runs the command. Its planes use no TLS, so the files only need to contain a unique secret.
+/// Runs the command. The stand-in's hybrid mode uses no TLS, so a unique secret in each file is enough.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
-    let word =
-        |at: usize, default: &'static str| args.words.get(at).map_or(default, String::as_str);
     if args.words.first().is_none_or(|verb| verb != "gen_cert") {
         return Err("missing or unknown command for kong hybrid".into());
     }
-    let certificate = word(1, "cluster.crt");
-    let key = word(2, "cluster.key");
+    let certificate = args.words.get(1).map_or("cluster.crt", String::as_str);
+    let key = args.words.get(2).map_or("cluster.key", String::as_str);
     for file in [certificate, key] {
         if Path::new(file).exists() {
             return Err(format!("{file} already exists.\nWill not overwrite it.").into());
@@ -23,7 +21,7 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         let text = format!("{}\n", uuid::Uuid::new_v4());
         std::fs::write(file, text).map_err(|error| format!("{file}: {error}"))?;
     }
-    output.say(format!(
+    output.print(format!(
         "Successfully generated certificate/key pairs, they have been written to: '{certificate}' and '{key}'."
     ));
     Ok(())

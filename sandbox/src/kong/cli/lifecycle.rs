@@ -1,4 +1,4 @@
-//! start, stop, quit, restart.
+//! The commands that start and end the nginx master: `kong start`, `stop`, `quit` and `restart`.
 
 use std::io::{Read, Seek};
 use std::os::unix::process::CommandExt;
@@ -17,13 +17,16 @@ use crate::kong::nginx::{self, signaller};
 use crate::kong::{enterprise, lua, prefix};
 
 /// Pause between two checks whether the master has ended.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long `stop` waits for the master to end.
 const STOP_WAIT: Duration = Duration::from_millis(500);
 /// How long `restart` waits for the old master.
 pub const RESTART_WAIT: Duration = Duration::from_secs(5);
-/// How long `quit` waits unless told otherwise.
-const QUIT_TIMEOUT: f64 = 10.0;
+/// How long `quit` waits without `--timeout`.
+const QUIT_TIMEOUT_SECS: f64 = 10.0;
+/// Upper limits of `--wait` and `--timeout`, so that the values fit a `Duration`.
+const MAX_WAIT_SECS: f64 = 3600.0;
+const MAX_TIMEOUT_SECS: f64 = 86_400.0;
 
 /// `kong start`.
 pub fn start(args: &Args, output: &mut Output) -> Outcome {
@@ -36,19 +39,20 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
     if prefix::running_master(&prefix).is_some() {
         return Err(format!("Kong is already running in {}", prefix.display()).into());
     }
-    commands::create(conf, output)?;
+    commands::create_prefix(conf, output)?;
     prefix::prepare(conf, args.template.as_deref())?;
     let store = Store::new(conf);
-    if store.is_shared() && !store.reachable() {
+    if store.is_shared() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
     enterprise::check_licence(conf)?;
     launch(conf, &prefix, None)?;
-    output.say("Kong started");
+    output.print("Kong started");
     Ok(())
 }
 
-/// Runs nginx; as a daemon its first process returns once the master runs. `file` is the file that the master reads.
+/// Starts nginx. In daemon mode, this returns once the master runs. `file` is the YAML file that
+/// the master of a Kong before 0.9 reads.
 pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), String> {
     let mut command = nginx::command(prefix);
     if let Some(file) = file {
@@ -58,8 +62,9 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
         // In the foreground the command becomes nginx, so that a supervisor's signals reach the master.
         return Err(format!("could not start nginx: {}", command.exec()));
     }
-    // A file, not a pipe: the daemon keeps the descriptor.
+
     let failed = |error: std::io::Error| format!("could not start nginx: {error}");
+    // The daemon keeps its stderr open, so reading a pipe to its end would block.
     let mut errors = tempfile::tempfile().map_err(failed)?;
     let sink = errors.try_clone().map_err(failed)?;
     let status = command
@@ -82,13 +87,13 @@ pub fn launch(conf: &Conf, prefix: &Path, file: Option<&Path>) -> Result<(), Str
 /// start right after it never meets the old master. This command is faster and has to wait a moment.
 pub fn stop(args: &Args, output: &mut Output) -> Outcome {
     let prefix = loading::prefix(args)?;
-    signal(&prefix, Signal::TERM)?;
-    gone_within(&prefix, STOP_WAIT);
-    output.say("Kong stopped");
+    signal_master(&prefix, Signal::TERM)?;
+    wait_for_exit(&prefix, STOP_WAIT);
+    output.print("Kong stopped");
     Ok(())
 }
 
-fn signal(prefix: &Path, signal: Signal) -> Result<(), String> {
+fn signal_master(prefix: &Path, signal: Signal) -> Result<(), String> {
     if !prefix.exists() {
         return Err(format!("no such prefix: {}", prefix.display()));
     }
@@ -104,27 +109,28 @@ pub fn quit(args: &Args, output: &mut Output) -> Outcome {
     if let Some(wait) = args.wait
         && prefix::running_master(&prefix).is_some()
     {
-        sleep(Duration::from_secs_f64(wait.clamp(0.0, 3600.0)));
+        sleep(Duration::from_secs_f64(wait.clamp(0.0, MAX_WAIT_SECS)));
     }
-    signal(&prefix, Signal::QUIT)?;
-    let timeout =
-        Duration::from_secs_f64(args.timeout.unwrap_or(QUIT_TIMEOUT).clamp(0.0, 86_400.0));
-    if gone_within(&prefix, timeout) {
-        output.say("Kong stopped (gracefully)");
+    signal_master(&prefix, Signal::QUIT)?;
+    let timeout_secs = args.timeout.unwrap_or(QUIT_TIMEOUT_SECS);
+    let timeout = Duration::from_secs_f64(timeout_secs.clamp(0.0, MAX_TIMEOUT_SECS));
+    if wait_for_exit(&prefix, timeout) {
+        output.print("Kong stopped (gracefully)");
         return Ok(());
     }
-    signal(&prefix, Signal::TERM)?;
-    output.say("Timeout, Kong stopped forcefully");
+    signal_master(&prefix, Signal::TERM)?;
+    output.print("Timeout, Kong stopped forcefully");
     Ok(())
 }
 
-pub fn gone_within(prefix: &Path, limit: Duration) -> bool {
+/// Waits for the master to exit. Returns `false` if it still runs after `limit`.
+pub fn wait_for_exit(prefix: &Path, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     while prefix::running_master(prefix).is_some() {
         if Instant::now() >= deadline {
             return false;
         }
-        sleep(LOOK.min(deadline.saturating_duration_since(Instant::now())));
+        sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now())));
     }
     true
 }
@@ -133,9 +139,9 @@ pub fn gone_within(prefix: &Path, limit: Duration) -> bool {
 pub fn restart(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
     let prefix = conf.prefix();
-    if signal(&prefix, Signal::TERM).is_ok() {
-        output.say("Kong stopped");
-        gone_within(&prefix, RESTART_WAIT);
+    if signal_master(&prefix, Signal::TERM).is_ok() {
+        output.print("Kong stopped");
+        wait_for_exit(&prefix, RESTART_WAIT);
     }
     start_with(&conf, args, output)
 }

@@ -36,25 +36,25 @@ pub fn text(args: &Args) -> Result<Option<String>, String> {
 pub fn conf(args: &Args) -> Result<Conf, String> {
     let text = text(args)?;
     if let Some(file) = file(args) {
-        verbose::reading(args, &file);
+        verbose::print_source(args, &file);
     }
     let conf = from_text(text.as_deref(), args.prefix.as_deref())?;
-    verbose::configuration(args, &conf);
+    verbose::print_configuration(args, &conf);
     Ok(conf)
 }
 
-/// The configuration from `TEXT`, environment and arguments.
-pub fn conf_of(text: &str, args: &Args) -> Result<Conf, String> {
+/// Like [`conf`], but with `text` in place of the file.
+pub fn conf_from_text(text: &str, args: &Args) -> Result<Conf, String> {
     from_text(Some(text), args.prefix.as_deref())
 }
 
 /// The configuration of a command that only looks at a prefix: what `.kong_env` says wins over any file.
 pub fn prefix_conf(args: &Args) -> Result<Conf, String> {
-    let given = conf(args)?;
-    let prefix = given.prefix();
+    let from_args = conf(args)?;
+    let prefix = from_args.prefix();
     match std::fs::read_to_string(prefix::kong_env(&prefix)) {
         Ok(text) => from_text(Some(&text), Some(&prefix)),
-        Err(_) => Ok(given),
+        Err(_) => Ok(from_args),
     }
 }
 

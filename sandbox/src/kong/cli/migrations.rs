@@ -1,4 +1,6 @@
-//! `kong migrations`.
+//! `kong migrations`: lists and runs the migrations of plugins, with Kong's output.
+//!
+//! `up` runs the *new* migrations. One that has a teardown is then *pending* until `finish`.
 
 use std::io;
 
@@ -8,10 +10,15 @@ use crate::kong::conf::Conf;
 use crate::kong::db::migrations::{Names, State};
 use crate::kong::db::{Store, UNREACHABLE};
 
+/// The exit codes with which `kong migrations list` reports pending and new migrations.
+const EXIT_PENDING: u8 = 4;
+const EXIT_NEW: u8 = 5;
+
+/// Runs the command.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
     let store = Store::new(&conf);
-    if store.is_shared() && !store.reachable() {
+    if store.is_shared() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
     let state = if store.is_shared() {
@@ -25,13 +32,13 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
             return Err("Database has pending migrations; run 'kong migrations finish'".into());
         }
         Some("bootstrap" | "up") if state.new.is_empty() => {
-            output.say("Database is already up-to-date")
+            output.print("Database is already up-to-date")
         }
         Some("bootstrap" | "up") => {
-            let waiting = store
+            let now_pending = store
                 .write(|data| Ok::<_, io::Error>(state.up(data)))
                 .map_err(|e| e.to_string())?;
-            migrated(&conf, &state.new, &waiting, output);
+            print_processed(&conf, &state.new, &now_pending, output);
         }
         Some("finish") => {
             if !state.pending.is_empty() {
@@ -40,62 +47,63 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
                     Ok::<_, io::Error>(())
                 });
                 finished.map_err(|e| e.to_string())?;
-                migrated(&conf, &state.pending, &Names::new(), output);
+                print_processed(&conf, &state.pending, &Names::new(), output);
             }
-            output.say("No pending migrations to finish");
+            output.print("No pending migrations to finish");
         }
-        Some("status") => output.say("{\n  \"needs_bootstrap\": false\n}"),
+        Some("status") => output.print("{\n  \"needs_bootstrap\": false\n}"),
         _ => return Err("missing or unknown command for kong migrations".into()),
     }
     Ok(())
 }
 
 fn list(state: &State, output: &mut Output) -> Outcome {
-    output.say("Executed migrations:\n                 core: 000_base, 024_380_to_390");
+    output.print("Executed migrations:\n                 core: 000_base, 024_380_to_390");
     for (plugin, names) in &state.executed {
-        output.say(format!("{plugin:>21}: {}", names.join(", ")));
+        output.print(format!("{plugin:>21}: {}", names.join(", ")));
     }
-    for (kind, names) in [
+    for (heading, names) in [
         ("Pending migrations", &state.pending),
         ("New migrations available", &state.new),
     ] {
         if !names.is_empty() {
-            output.say(format!("\n{kind}:"));
+            output.print(format!("\n{heading}:"));
         }
         for (plugin, names) in names {
-            output.say(format!("{plugin}: {}", names.join(", ")));
+            output.print(format!("{plugin}: {}", names.join(", ")));
         }
     }
-    let (then, code) = if !state.pending.is_empty() {
-        ("Run 'kong migrations finish' when ready", 4)
+    let (advice, code) = if !state.pending.is_empty() {
+        ("Run 'kong migrations finish' when ready", EXIT_PENDING)
     } else if !state.new.is_empty() {
-        ("Run 'kong migrations up' to proceed", 5)
+        ("Run 'kong migrations up' to proceed", EXIT_NEW)
     } else {
         return Ok(());
     };
-    output.say(format!("\n{then}"));
+    output.print(format!("\n{advice}"));
     Err(CommandError::Code(code))
 }
 
-fn migrated(conf: &Conf, done: &Names, waiting: &Names, output: &mut Output) {
+/// Prints the migrations that ran. Those in `now_pending` still need `kong migrations finish`.
+fn print_processed(conf: &Conf, processed: &Names, now_pending: &Names, output: &mut Output) {
     let mut count = 0;
-    for (plugin, names) in done {
-        output.say(format!(
+    for (plugin, names) in processed {
+        output.print(format!(
             "migrating {plugin} on database '{}'...",
             conf.text("pg_database")
         ));
         for name in names {
-            let waits = waiting.get(plugin).is_some_and(|n| n.contains(name));
-            let state = if waits { "pending" } else { "executed" };
-            output.say(format!("{plugin} migrated up to: {name} ({state})"));
+            let is_pending = now_pending.get(plugin).is_some_and(|n| n.contains(name));
+            let state = if is_pending { "pending" } else { "executed" };
+            output.print(format!("{plugin} migrated up to: {name} ({state})"));
             count += 1;
         }
     }
     let plural = if count == 1 { "" } else { "s" };
-    output.say(format!("{count} migration{plural} processed"));
-    let pending: usize = waiting.values().map(Vec::len).sum();
+    output.print(format!("{count} migration{plural} processed"));
+    let pending: usize = now_pending.values().map(Vec::len).sum();
     if pending > 0 {
-        output.say(format!(
+        output.print(format!(
             "{pending} pending\n\nDatabase has pending migrations; run 'kong migrations finish' when ready"
         ));
     }

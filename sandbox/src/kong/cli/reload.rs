@@ -8,16 +8,19 @@ use crate::kong::{prefix, version};
 
 /// Runs the command.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
-    let silent = Args {
+    // This first load locates the prefix. Only the final configuration is printed.
+    let quiet_args = Args {
         verbose: false,
         debug: false,
         ..args.clone()
     };
-    let given = loading::conf(&silent)?;
-    let prefix = given.prefix();
+    let file_conf = loading::conf(&quiet_args)?;
+    let prefix = file_conf.prefix();
     if prefix::running_master(&prefix).is_none() {
         return Err(format!("nginx not running in prefix: {}", prefix.display()).into());
     }
+
+    // A reload starts from the settings of the running Kong, which are in `.kong_env`.
     let mut text = std::fs::read_to_string(prefix::kong_env(&prefix))
         .map_err(|_| format!("nginx not running in prefix: {}", prefix.display()))?;
     if args.conf.is_some() && version::since(2, 3, 0) {
@@ -25,23 +28,25 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         text.push('\n');
         text.push_str(&loading::text(args)?.unwrap_or_default());
     }
-    let there = Args {
+    let prefix_args = Args {
         prefix: Some(prefix.clone()),
         ..Args::default()
     };
-    let mut conf = loading::conf_of(&text, &there)?;
-    if given.get("declarative_config").is_none() {
+    let mut conf = loading::conf_from_text(&text, &prefix_args)?;
+    if file_conf.get("declarative_config").is_none() {
         conf.remove("declarative_config");
     }
-    verbose::configuration(args, &conf);
+    verbose::print_configuration(args, &conf);
+
     verbose::verbose(args, || {
         format!("preparing nginx prefix directory at {}", prefix.display())
     });
     prefix::prepare(&conf, args.template.as_deref())?;
     let store = Store::new(&conf);
-    if version::since(3, 0, 0) && store.is_shared() && !store.reachable() {
+    if version::since(3, 0, 0) && store.is_shared() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
+
     verbose::debug(args, || {
         format!(
             "sending signal to pid at: {}",
@@ -58,6 +63,6 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     if !signaller::reload(&conf) {
         return Err(format!("nginx not running in prefix: {}", conf.text("prefix")).into());
     }
-    output.say("Kong reloaded");
+    output.print("Kong reloaded");
     Ok(())
 }

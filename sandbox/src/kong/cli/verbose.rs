@@ -1,4 +1,4 @@
-//! What `--v` and `--vv` add: each line with its time and level, and the whole configuration at level debug.
+//! Prints the extra lines of `--v` and `--vv`, each with its time and level.
 
 use std::path::Path;
 
@@ -8,14 +8,14 @@ use super::args::Args;
 use crate::kong::conf::Conf;
 use crate::kong::{log, version};
 
-/// A line of level verbose.
+/// Prints a line if `--v` or `--vv` is given.
 pub fn verbose(args: &Args, line: impl FnOnce() -> String) {
     if args.verbose {
         println!("{} [verbose] {}", log::timestamp(), line());
     }
 }
 
-/// A line of level debug.
+/// Prints a line if `--vv` is given.
 pub fn debug(args: &Args, line: impl FnOnce() -> String) {
     if args.debug {
         println!("{} [debug] {}", log::timestamp(), line());
@@ -23,7 +23,7 @@ pub fn debug(args: &Args, line: impl FnOnce() -> String) {
 }
 
 /// Prints the versions.
-pub fn versions(args: &Args) {
+pub fn print_versions(args: &Args) {
     verbose(args, || format!("Kong: {}", version::simulated()));
     for line in [
         "ngx_lua: 10026",
@@ -34,8 +34,8 @@ pub fn versions(args: &Args) {
     }
 }
 
-/// Where the configuration is read from.
-pub fn reading(args: &Args, file: &Path) {
+/// Prints where the configuration is read from.
+pub fn print_source(args: &Args, file: &Path) {
     verbose(args, || {
         format!("reading config file at {}", file.display())
     });
@@ -43,44 +43,45 @@ pub fn reading(args: &Args, file: &Path) {
 }
 
 /// Prints the resulting configuration.
-pub fn configuration(args: &Args, conf: &Conf) {
+pub fn print_configuration(args: &Args, conf: &Conf) {
     verbose(args, || {
         format!("prefix in use: {}", conf.prefix().display())
     });
     if !args.debug {
         return;
     }
-    let shown = conf.to_json();
-    for (key, value) in shown
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, _)| is_told(key))
-    {
-        debug(args, || format!("{key} = {}", lua(value)));
+    let Value::Object(settings) = conf.to_json() else {
+        return;
+    };
+    for (key, value) in settings.iter().filter(|(key, _)| is_setting(key)) {
+        debug(args, || format!("{key} = {}", to_lua_literal(value)));
     }
 }
 
 /// Whether the key is a setting, and not a value that Kong derives from several settings later.
-fn is_told(key: &str) -> bool {
-    let made = ["_listeners", "_directives", "_ssl_enabled"];
-    let late = [
+fn is_setting(key: &str) -> bool {
+    let derived_suffixes = ["_listeners", "_directives", "_ssl_enabled"];
+    let derived_keys = [
         "enabled_headers",
         "enabled_headers_upstream",
         "loaded_plugins",
         "loaded_vaults",
         "pluginservers",
     ];
-    !made.iter().any(|end| key.ends_with(end)) && !late.contains(&key)
+    !derived_suffixes.iter().any(|end| key.ends_with(end)) && !derived_keys.contains(&key)
 }
 
-/// A value as Kong writes Lua's on one line.
-fn lua(value: &Value) -> String {
+/// Formats a value as a Lua literal on one line, as Kong does.
+fn to_lua_literal(value: &Value) -> String {
     match value {
         Value::String(text) => format!("{text:?}"),
         Value::Array(items) => format!(
             "{{{}}}",
-            items.iter().map(lua).collect::<Vec<_>>().join(",")
+            items
+                .iter()
+                .map(to_lua_literal)
+                .collect::<Vec<_>>()
+                .join(",")
         ),
         Value::Object(_) => "{}".to_owned(),
         other => other.to_string(),

@@ -29,41 +29,59 @@ impl Conf {
                 continue;
             }
 
-            let [cert, key] = Self::certificate_settings(server);
-            let (certs, keys) = if self.text(&cert).is_empty() {
-                self.generate(&cert, &key)?
+            let [cert_setting, key_setting] = Self::certificate_settings(server);
+            let (certs, keys) = if self.text(&cert_setting).is_empty() {
+                self.generate_defaults(&cert_setting, &key_setting)?
             } else {
                 (
-                    self.store(&cert, server, "crt")?,
-                    self.store(&key, server, "key")?,
+                    self.store_as_files(&cert_setting, server, "crt")?,
+                    self.store_as_files(&key_setting, server, "key")?,
                 )
             };
-            conf.values
-                .extend([(cert, certs.join(",")), (key, keys.join(","))]);
+            conf.values.insert(cert_setting, certs.join(","));
+            conf.values.insert(key_setting, keys.join(","));
         }
         Ok(conf)
     }
 
     /// Creates the two default certificates unless they exist. Kong's first has an RSA key; here both use ECDSA.
-    fn generate(&self, cert: &str, key: &str) -> io::Result<(Vec<String>, Vec<String>)> {
-        let pair = |suffix: &str| {
-            let [cert, key] =
-                [cert, key].map(|setting| self.text(&format!("{setting}_{suffix}")).to_owned());
-            if !Path::new(&cert).exists() {
-                let made = rcgen::generate_simple_self_signed([]).map_err(io::Error::other)?;
-                write_private(Path::new(&key), made.signing_key.serialize_pem().as_bytes())?;
-                fs::write(&cert, made.cert.pem())?;
+    fn generate_defaults(
+        &self,
+        cert_setting: &str,
+        key_setting: &str,
+    ) -> io::Result<(Vec<String>, Vec<String>)> {
+        let mut cert_paths = Vec::new();
+        let mut key_paths = Vec::new();
+        for suffix in ["default", "default_ecdsa"] {
+            let cert_path = self.text(&format!("{cert_setting}_{suffix}"));
+            let key_path = self.text(&format!("{key_setting}_{suffix}"));
+            if !Path::new(cert_path).exists() {
+                let pair = rcgen::generate_simple_self_signed([]).map_err(io::Error::other)?;
+                write_private(
+                    Path::new(key_path),
+                    pair.signing_key.serialize_pem().as_bytes(),
+                )?;
+                fs::write(cert_path, pair.cert.pem())?;
             }
-            Ok((cert, key))
-        };
-        ["default", "default_ecdsa"].into_iter().map(pair).collect()
+            cert_paths.push(cert_path.to_owned());
+            key_paths.push(key_path.to_owned());
+        }
+        Ok((cert_paths, key_paths))
     }
 
-    /// The files for the items of a setting: paths, PEM, or PEM in base64.
-    fn store(&self, setting: &str, server: &str, extension: &str) -> io::Result<Vec<String>> {
-        let file = |(item, number): (String, u32)| {
+    /// Returns a path for each item of a setting. An item is a path already, or PEM (possibly in
+    /// base64), which is written to a file in the prefix.
+    fn store_as_files(
+        &self,
+        setting: &str,
+        server: &str,
+        extension: &str,
+    ) -> io::Result<Vec<String>> {
+        let mut paths = Vec::new();
+        for (number, item) in (1..).zip(grammar::items(self.text(setting))) {
             if Path::new(&item).exists() {
-                return Ok(std::path::absolute(item)?.display().to_string());
+                paths.push(std::path::absolute(item)?.display().to_string());
+                continue;
             }
 
             let content = BASE64_STANDARD
@@ -78,12 +96,8 @@ impl Conf {
                 .prefix()
                 .join(format!("ssl/{server}-{number}.{extension}"));
             write_private(&path, &content)?;
-            Ok(path.display().to_string())
-        };
-        grammar::items(self.text(setting))
-            .into_iter()
-            .zip(1..)
-            .map(file)
-            .collect()
+            paths.push(path.display().to_string());
+        }
+        Ok(paths)
     }
 }

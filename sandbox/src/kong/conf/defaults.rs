@@ -327,13 +327,13 @@ pub const DERIVED_PATHS: &[(&str, &str)] = &[
 
 /// The plugins that `bundled` stands for in the simulated version, in Kong's order.
 pub fn bundled() -> impl Iterator<Item = &'static str> {
-    let Version(major, minor, ..) = version::simulated();
-    let free = BUNDLED_PLUGINS
+    let Version { major, minor, .. } = version::simulated();
+    let open_source = BUNDLED_PLUGINS
         .iter()
         .copied()
         .filter(move |name| comes_with(name, (major, minor)));
     // One plugin stands for all that only Kong Enterprise has.
-    free.chain(version::is_enterprise().then_some("rate-limiting-advanced"))
+    open_source.chain(version::is_enterprise().then_some("rate-limiting-advanced"))
 }
 
 const BUNDLED_PLUGINS: &[&str] = &[

@@ -1,12 +1,15 @@
-//! The text form of `kong.conf` and `.kong_env`.
+//! Parses the `key = value` syntax of `kong.conf` and `.kong_env`, with the quirks of Kong's reader.
 
 use crate::kong::version;
 
 /// The settings of a file in order; a later line of the same key wins.
 ///
-/// As Kong's reader does: the first `=` splits, white space around key and value is cut, characters of the key that
-/// are no letters or digits become `_`, lines that start with `#` or `;` are comments, an unescaped `#` ends the value
-/// and `\#` is a literal one, a trailing backslash joins the next line, and what follows a `[section]` is lost.
+/// - The first `=` splits a line, and key and value are trimmed.
+/// - In a key, every character but letters and digits becomes `_`.
+/// - A line that starts with `#` or `;` is a comment.
+/// - An unescaped `#` ends the value; `\#` is a literal `#`.
+/// - A trailing backslash joins the next line.
+/// - Everything after a `[section]` is lost.
 pub fn parse(text: &str) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     let mut lines = text.lines();
@@ -41,6 +44,7 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
     settings
 }
 
+/// Removes a trailing comment. Kong changed this rule in 0.10.4 and in 3.2.
 fn strip_comment(value: &str) -> String {
     let value = value.trim();
     let cut = |at: Option<usize>| at.map_or(value, |at| &value[..at]);
@@ -48,13 +52,14 @@ fn strip_comment(value: &str) -> String {
         return cut(value.find('#')).to_owned();
     }
     if !version::since(3, 2, 0) {
-        // The pattern includes the character before `#`, so a `#` at the start of a value does not match.
-        let hash = value
+        // Kong's pattern includes the character before `#`. So that character is cut too, and a
+        // `#` at the start of a value does not match.
+        let before_hash = value
             .char_indices()
-            .zip(value.char_indices().skip(1))
-            .find(|((_, a), (_, b))| *a != '\\' && *b == '#');
-        return cut(hash.map(|((at, _), _)| at)).replace("\\#", "#");
+            .find(|&(at, c)| c != '\\' && value[at + c.len_utf8()..].starts_with('#'));
+        return cut(before_hash.map(|(at, _)| at)).replace("\\#", "#");
     }
+
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars().peekable();
     while let Some(c) = chars.next() {

@@ -1,4 +1,4 @@
-//! The `*_listen` settings.
+//! Parses Kong's `*_listen` settings, such as `0.0.0.0:8000, 0.0.0.0:8443 http2 ssl`.
 
 use std::net::SocketAddr;
 
@@ -27,17 +27,19 @@ const FLAGS: [&str; 7] = [
     "udp",
 ];
 
+const FLAGS_WITH_VALUE: [&str; 3] = ["backlog=", "ipv6only=", "so_keepalive="];
+
+fn is_known_flag(flag: &str) -> bool {
+    FLAGS.contains(&flag) || FLAGS_WITH_VALUE.iter().any(|name| flag.starts_with(name))
+}
+
+fn syntax_error(key: &str) -> String {
+    let flags = FLAGS.join("] [");
+    format!("{key} must be of form: [off] | <ip>:<port> [{flags}], [... next entry ...]")
+}
+
 /// Reads a listen setting; `off` anywhere means nothing is listened on.
 pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
-    let malformed = || {
-        format!(
-            "{key} must be of form: [off] | <ip>:<port> [{}], [... next entry ...]",
-            FLAGS
-                .map(|flag| format!("{flag}] ["))
-                .concat()
-                .trim_end_matches("] [")
-        )
-    };
     let mut listeners = Vec::new();
     for entry in value.split(',').map(str::trim) {
         let mut words = entry.split_whitespace();
@@ -48,19 +50,13 @@ pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
             return Ok(Vec::new());
         }
         let flags: Vec<String> = words.map(str::to_owned).collect();
-        let known = |flag: &String| {
-            FLAGS.contains(&flag.as_str())
-                || ["backlog=", "ipv6only=", "so_keepalive="]
-                    .iter()
-                    .any(|prefix| flag.starts_with(prefix))
-        };
-        if !flags.iter().all(known) {
-            return Err(malformed());
+        if !flags.iter().all(|flag| is_known_flag(flag)) {
+            return Err(syntax_error(key));
         }
         let address: SocketAddr = address
             .replace("localhost", "127.0.0.1")
             .parse()
-            .map_err(|_| malformed())?;
+            .map_err(|_| syntax_error(key))?;
         let ssl = flags.iter().any(|flag| flag == "ssl");
         let text = std::iter::once(address.to_string())
             .chain(flags.iter().cloned())
@@ -81,6 +77,7 @@ impl Listener {
     pub fn to_json(&self) -> Value {
         let has = |name: &str| self.flags.iter().any(|flag| flag == name);
         let backlog = self.flags.iter().find(|flag| flag.starts_with("backlog="));
+        // Kong's keys are the Lua patterns with which it matches the flags.
         json!({
             "proxy_protocol": has("proxy_protocol"), "deferred": has("deferred"), "reuseport": has("reuseport"),
             "backlog=%d+": backlog.map_or(json!(false), |flag| json!(flag)),

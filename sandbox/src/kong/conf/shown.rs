@@ -1,11 +1,12 @@
-//! A configuration as `GET /` shows it.
+//! Converts a configuration to the JSON that `GET /` shows: typed values, masked secrets, and the
+//! tables that Kong derives from its settings.
 
 use serde_json::{Map, Value, json};
 
 use super::listen::Listener;
 use crate::kong::version::since;
 
-use super::{Conf, Kind, LISTENS, defaults, grammar, kind};
+use super::{Conf, Kind, LISTEN_SETTINGS, defaults, grammar, kind};
 
 /// Values that are never shown.
 const SECRETS: [&str; 5] = [
@@ -39,23 +40,19 @@ const BLOCKS: [&str; 16] = [
 impl Conf {
     /// The `configuration` object of `GET /`.
     pub fn to_json(&self) -> Value {
-        let mut object = serde_json::Map::new();
+        let mut object = Map::new();
         for (key, kind) in defaults::OPTIONAL {
             if *kind == Kind::List {
                 object.insert((*key).to_owned(), json!({}));
             }
         }
         for (key, value) in &self.values {
-            object.insert(key.clone(), typed(key, value));
+            object.insert(key.clone(), typed_value(key, value));
         }
-        for key in LISTENS {
+        for key in LISTEN_SETTINGS {
             let listeners: Vec<Value> = self.listeners(key).iter().map(Listener::to_json).collect();
-            let listeners = if listeners.is_empty() {
-                json!({})
-            } else {
-                json!(listeners)
-            };
-            object.insert(format!("{key}ers"), listeners);
+            // `proxy_listen` is shown as `proxy_listeners`.
+            object.insert(format!("{key}ers"), lua_list(listeners));
         }
         for secret in SECRETS {
             if object.contains_key(secret) {
@@ -63,38 +60,19 @@ impl Conf {
             }
         }
         for block in BLOCKS {
-            let directives = self.injected(block);
-            let directives = if directives.is_empty() {
-                json!({})
-            } else {
-                json!(directives)
-            };
+            let directives = lua_list(self.injected_directives(block));
             object.insert(format!("nginx_{block}_directives"), directives);
         }
+
         object.insert("pluginservers".to_owned(), json!({}));
         object.insert(
             "enabled_headers_upstream".to_owned(),
             json!({"X-Kong-Request-Id": true}),
         );
-        let headers = [
-            "Server",
-            "Via",
-            "server_tokens",
-            "latency_tokens",
-            "X-Kong-Proxy-Latency",
-            "X-Kong-Request-Id",
-            "X-Kong-Response-Latency",
-            "X-Kong-Admin-Latency",
-            "X-Kong-Upstream-Latency",
-        ];
-        let mut enabled: Map<String, Value> = headers
-            .iter()
-            .map(|name| ((*name).to_owned(), json!(true)))
-            .collect();
-        enabled.insert("X-Kong-Upstream-Status".to_owned(), json!(false));
-        object.insert("enabled_headers".to_owned(), Value::Object(enabled));
+        object.insert("enabled_headers".to_owned(), enabled_headers());
         object.entry("lua_package_cpath").or_insert(json!(""));
-        let loaded: serde_json::Map<String, Value> = self
+
+        let loaded: Map<String, Value> = self
             .loaded_plugins()
             .into_iter()
             .map(|name| (name, json!(true)))
@@ -111,7 +89,7 @@ impl Conf {
     }
 
     /// The directives that settings inject into a block.
-    fn injected(&self, block: &str) -> Vec<Value> {
+    fn injected_directives(&self, block: &str) -> Vec<Value> {
         let family = format!("nginx_{block}_");
         self.settings()
             .filter_map(|(key, value)| {
@@ -121,7 +99,33 @@ impl Conf {
     }
 }
 
-fn typed(key: &str, value: &str) -> Value {
+/// Kong's default for the headers that it adds to responses.
+fn enabled_headers() -> Value {
+    json!({
+        "Server": true,
+        "Via": true,
+        "server_tokens": true,
+        "latency_tokens": true,
+        "X-Kong-Proxy-Latency": true,
+        "X-Kong-Request-Id": true,
+        "X-Kong-Response-Latency": true,
+        "X-Kong-Admin-Latency": true,
+        "X-Kong-Upstream-Latency": true,
+        "X-Kong-Upstream-Status": false,
+    })
+}
+
+/// Encodes a list as Kong does: an empty Lua table becomes `{}`, not `[]`.
+fn lua_list(items: Vec<impl Into<Value>>) -> Value {
+    if items.is_empty() {
+        json!({})
+    } else {
+        items.into()
+    }
+}
+
+/// Converts the text of a setting to its JSON type.
+fn typed_value(key: &str, value: &str) -> Value {
     match kind(key) {
         Some(Kind::Bool) => json!(value == "true"),
         Some(Kind::Number) => match (value.parse::<i64>(), value.parse::<f64>()) {
@@ -129,14 +133,7 @@ fn typed(key: &str, value: &str) -> Value {
             (_, Ok(float)) => json!(float),
             _ => json!(value),
         },
-        Some(Kind::List) => {
-            let items = grammar::items(value);
-            if items.is_empty() {
-                json!({})
-            } else {
-                json!(items)
-            }
-        }
+        Some(Kind::List) => lua_list(grammar::items(value)),
         _ if key.ends_with("_ssl_enabled") => json!(value == "true"),
         _ => json!(value),
     }

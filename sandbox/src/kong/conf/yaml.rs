@@ -10,74 +10,89 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
         .map_err(|error| format!("Could not parse configuration: {error}"))?;
     let empty = Mapping::new();
     let root = root.as_mapping().unwrap_or(&empty);
-    let text = |key: &str| root.get(key).and_then(plain);
-    let mut settings: Vec<(String, String)> = Vec::new();
-    let mut set = |key: &str, value: String| settings.push((key.to_owned(), value));
-    set(
-        "prefix",
-        text("nginx_working_dir").unwrap_or_else(|| "/usr/local/kong/".to_owned()),
-    );
-    let listen = |key: &str, port: &str, default: &str| {
-        text(key).unwrap_or_else(|| {
-            format!(
-                "0.0.0.0:{}",
-                text(port).unwrap_or_else(|| default.to_owned())
-            )
-        })
-    };
-    set("proxy_listen", listen("proxy_listen", "proxy_port", "8000"));
-    set(
-        "admin_listen",
-        listen("admin_api_listen", "admin_api_port", "8001"),
-    );
-    let list = if since(0, 6, 0) {
+
+    let prefix =
+        scalar_at(root, "nginx_working_dir").unwrap_or_else(|| "/usr/local/kong/".to_owned());
+    let proxy_listen = listen_address(root, "proxy_listen", "proxy_port", "8000");
+    let admin_listen = listen_address(root, "admin_api_listen", "admin_api_port", "8001");
+    let nginx = scalar_at(root, "nginx").unwrap_or_default();
+    let lua_path = quoted_argument(&nginx, "lua_package_path").unwrap_or_default();
+    let workers = bare_argument(&nginx, "worker_processes").unwrap_or_else(|| "auto".to_owned());
+
+    let mut settings = vec![
+        ("prefix", prefix),
+        ("proxy_listen", proxy_listen),
+        ("admin_listen", admin_listen),
+        // The stand-in keeps any kind of database in the directory that its first host names.
+        ("database", "postgres".to_owned()),
+        ("pg_host", database_host(root).unwrap_or_default()),
+        ("lua_package_path", lua_path),
+        ("nginx_worker_processes", workers),
+    ];
+    if let Some(plugins) = plugin_list(root)? {
+        settings.push(("custom_plugins", plugins));
+    }
+    Ok(settings
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect())
+}
+
+/// The address of a listener. The file has either the whole address or only the port.
+fn listen_address(root: &Mapping, address_key: &str, port_key: &str, default_port: &str) -> String {
+    scalar_at(root, address_key).unwrap_or_else(|| {
+        let port = scalar_at(root, port_key).unwrap_or_else(|| default_port.to_owned());
+        format!("0.0.0.0:{port}")
+    })
+}
+
+/// The plugins that the file lists, joined by commas.
+fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
+    let key = if since(0, 6, 0) {
         "custom_plugins"
     } else {
         "plugins_available"
     };
-    match root.get(list) {
-        None | Some(Value::Null) => {}
-        Some(Value::Sequence(names)) => {
-            set(
-                "custom_plugins",
-                names.iter().filter_map(plain).collect::<Vec<_>>().join(","),
-            );
+    match root.get(key) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::Sequence(items)) => {
+            let names: Vec<String> = items.iter().filter_map(scalar_text).collect();
+            Ok(Some(names.join(",")))
         }
-        Some(_) => return Err(format!("{list}: must be a array")),
+        Some(_) => Err(format!("{key}: must be a array")),
     }
-    // The stand-in keeps any kind of database in the directory that its first host names.
-    let database = text("database").unwrap_or_else(|| "cassandra".to_owned());
-    let own = root.get(&*database).or_else(|| {
-        root.get("databases_available")?
+}
+
+/// The first host of the selected database, Postgres or Cassandra.
+fn database_host(root: &Mapping) -> Option<String> {
+    let database = scalar_at(root, "database").unwrap_or_else(|| "cassandra".to_owned());
+    let properties = match root.get(&*database) {
+        Some(properties) => properties,
+        None => root
+            .get("databases_available")?
             .get(&*database)?
-            .get("properties")
-    });
-    let host = own.and_then(|own| {
-        own.get("host")
-            .and_then(plain)
-            .or_else(|| own.get("contact_points")?.get(0).and_then(plain))
-    });
-    set("database", "postgres".to_owned());
-    set("pg_host", host.unwrap_or_default());
-    let nginx = text("nginx").unwrap_or_default();
-    set(
-        "lua_package_path",
-        quoted(&nginx, "lua_package_path").unwrap_or_default(),
-    );
-    set(
-        "nginx_worker_processes",
-        word(&nginx, "worker_processes").unwrap_or_else(|| "auto".to_owned()),
-    );
-    Ok(settings)
+            .get("properties")?,
+    };
+    let host = properties.get("host").and_then(scalar_text);
+    host.or_else(|| {
+        properties
+            .get("contact_points")?
+            .get(0)
+            .and_then(scalar_text)
+    })
 }
 
 /// The nginx configuration that the file carries.
 pub fn nginx(text: &str) -> String {
     let root: Value = serde_norway::from_str(text).unwrap_or_default();
-    root.get("nginx").and_then(plain).unwrap_or_default()
+    root.get("nginx").and_then(scalar_text).unwrap_or_default()
 }
 
-fn plain(value: &Value) -> Option<String> {
+fn scalar_at(root: &Mapping, key: &str) -> Option<String> {
+    root.get(key).and_then(scalar_text)
+}
+
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
@@ -87,7 +102,7 @@ fn plain(value: &Value) -> Option<String> {
 }
 
 /// The quoted argument of a directive.
-pub fn quoted(nginx: &str, directive: &str) -> Option<String> {
+pub fn quoted_argument(nginx: &str, directive: &str) -> Option<String> {
     let line = nginx
         .lines()
         .find(|line| line.trim_start().starts_with(directive))?;
@@ -95,7 +110,8 @@ pub fn quoted(nginx: &str, directive: &str) -> Option<String> {
     rest.rsplit_once('\'').map(|(value, _)| value.to_owned())
 }
 
-fn word(nginx: &str, directive: &str) -> Option<String> {
+/// The unquoted argument of a directive.
+fn bare_argument(nginx: &str, directive: &str) -> Option<String> {
     let line = nginx
         .lines()
         .find_map(|line| line.trim_start().strip_prefix(directive))?;

@@ -1,4 +1,7 @@
-//! Declarative configuration: YAML or JSON with all entities of a node.
+//! Parses a declarative configuration: YAML or JSON with all entities of a node.
+//!
+//! [`parse`] checks the top-level keys, validates each entity with its schema, and then looks for
+//! duplicates and dangling references. Errors have Kong's wording, and are nested like the file.
 
 mod entry;
 mod flattened;
@@ -19,8 +22,8 @@ pub struct ParseError {
     pub text: String,
     /// Errors by entity and field, for the Admin API; absent when the text is no YAML.
     fields: Option<Value>,
-    /// The configuration.
-    given: Value,
+    /// The parsed file, from which [`Self::flatten`] quotes the invalid entities.
+    document: Value,
     /// Whether Kong itself fails, so that the Admin API answers 500.
     pub is_thrown: bool,
 }
@@ -31,11 +34,23 @@ impl ParseError {
         Box::new(Self {
             text,
             fields: None,
-            given: Value::Null,
+            document: Value::Null,
             is_thrown: false,
         })
     }
 
+    /// An error with details by entity and field.
+    fn invalid(errors: Map<String, Value>, document: Value) -> Box<Self> {
+        let fields = Value::Object(errors);
+        Box::new(Self {
+            text: render_errors(&fields, "", 0),
+            fields: Some(fields),
+            document,
+            is_thrown: false,
+        })
+    }
+
+    /// An input on which Kong's own Lua code throws.
     fn thrown(text: String) -> Box<Self> {
         Box::new(Self {
             is_thrown: true,
@@ -48,7 +63,7 @@ impl ParseError {
         let plain = json!({"error": self.text});
         format!(
             "declarative config is invalid: {}",
-            lua_text::short(self.fields.as_ref().unwrap_or(&plain))
+            lua_text::one_line(self.fields.as_ref().unwrap_or(&plain))
         )
     }
 
@@ -59,10 +74,11 @@ impl ParseError {
             .unwrap_or_else(|| json!({"error": self.text}))
     }
 
-    /// Takes the errors of entities out, each with its entity. `None` if the text is no configuration at all.
+    /// Moves the errors of entities out of [`Self::fields`] into a flat list, for `flatten_errors=1`.
+    /// `None` if the text is no configuration at all.
     pub fn flatten(&mut self) -> Option<Value> {
         let fields = self.fields.as_mut()?;
-        Some(flattened::take(&mut self.given, fields))
+        Some(flattened::take(&mut self.document, fields))
     }
 }
 
@@ -75,7 +91,7 @@ pub enum EntityError {
     Thrown(String),
 }
 
-/// Completes one entity: kind and fields in, the whole entity out.
+/// Validates the fields of an entity of some kind, and returns the entity with its defaults.
 pub type CompleteEntityFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
 
 /// Top-level lists that Kong knows and the stand-in ignores.
@@ -106,16 +122,7 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
         let text = "failed parsing declarative configuration: expected an object";
         return Err(ParseError::plain(text.to_owned()));
     }
-    let refused = |errors: Map<String, Value>, given: Value| {
-        let text = explain(&Value::Object(errors.clone()), "", 0);
-        let fields = Value::Object(errors);
-        Box::new(ParseError {
-            text,
-            fields: Some(fields),
-            given,
-            is_thrown: false,
-        })
-    };
+
     let mut errors = root_errors(&root);
     let mut tree = Tree::new(&root);
     errors.extend(
@@ -123,12 +130,14 @@ pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Bo
             .map_err(ParseError::thrown)?,
     );
     if !errors.is_empty() {
-        return Err(refused(errors, root));
+        return Err(ParseError::invalid(errors, root));
     }
-    let errors = tree.conflicts().map_err(ParseError::thrown)?;
+
+    let errors = tree.find_conflicts().map_err(ParseError::thrown)?;
     if !errors.is_empty() {
-        return Err(refused(errors, tree.with_ids(root)));
+        return Err(ParseError::invalid(errors, tree.with_ids(root)));
     }
+
     let mut data = Data {
         hash: encoding::md5(text.as_bytes()),
         entities: tree.entities(),
@@ -149,15 +158,19 @@ fn first_document(text: &str) -> Result<Value, serde_norway::Error> {
     serde_norway::from_value(merged)
 }
 
+/// Checks the top-level keys of the file.
 fn root_errors(root: &Value) -> Map<String, Value> {
     let mut errors = Map::new();
-    let version = match &root["_format_version"] {
+    let version_error = match &root["_format_version"] {
         Value::Null => Some("required field missing"),
         Value::String(text) if ["1.1", "2.1", "3.0"].contains(&text.as_str()) => None,
         Value::String(_) => Some("expected one of: 1.1, 2.1, 3.0"),
         _ => Some("expected a string"),
     };
-    errors.extend(version.map(|error| ("_format_version".to_owned(), json!(error))));
+    if let Some(error) = version_error {
+        errors.insert("_format_version".to_owned(), json!(error));
+    }
+
     for (key, value) in root.as_object().into_iter().flatten() {
         let is_list = KINDS.contains(&key.as_str()) || OTHER_KINDS.contains(&key.as_str());
         if is_list && !value.is_array() && !value.is_null() && *value != json!({}) {
@@ -172,13 +185,13 @@ fn root_errors(root: &Value) -> Map<String, Value> {
 }
 
 /// Kong's indented rendering of the errors of a file. `list` is the name of the list that `errors` belongs to.
-fn explain(errors: &Value, list: &str, depth: usize) -> String {
-    let pad = "  ".repeat(depth);
+fn render_errors(errors: &Value, list: &str, depth: usize) -> String {
+    let indent = "  ".repeat(depth);
     let line = |head: String, error: &Value, name: &str| match error {
         Value::Object(_) | Value::Array(_) => {
-            format!("{pad}{head}:\n{}", explain(error, name, depth + 1))
+            format!("{indent}{head}:\n{}", render_errors(error, name, depth + 1))
         }
-        other => format!("{pad}{head}: {}", other.as_str().unwrap_or_default()),
+        other => format!("{indent}{head}: {}", other.as_str().unwrap_or_default()),
     };
     let lines: Vec<String> = match errors {
         Value::Object(fields) => fields
@@ -186,11 +199,12 @@ fn explain(errors: &Value, list: &str, depth: usize) -> String {
             .map(|(name, error)| line(format!("in '{name}'"), error, name))
             .collect(),
         Value::Array(items) => {
-            let bad = items
+            let invalid_items = items
                 .iter()
                 .enumerate()
                 .filter(|(_, error)| !error.is_null());
-            bad.map(|(at, error)| line(format!("- in entry {} of '{list}'", at + 1), error, ""))
+            invalid_items
+                .map(|(at, error)| line(format!("- in entry {} of '{list}'", at + 1), error, ""))
                 .collect()
         }
         _ => Vec::new(),

@@ -47,17 +47,17 @@ impl ApiError {
 
     /// 400 with the errors of a schema by field.
     pub fn schema_violation(fields: Value) -> Self {
-        let message = summary("schema violation", "schema violations", &fields);
+        let message = summarize("schema violation", "schema violations", &fields);
         Self::coded(400, 2, "schema violation", message).with_fields(fields)
     }
 
     /// 400 for references by name that nothing matches.
     pub fn unresolved(fields: Value) -> Self {
-        let message = summary("foreign key unresolved", "foreign keys unresolved", &fields);
+        let message = summarize("foreign key unresolved", "foreign keys unresolved", &fields);
         Self::coded(400, 13, "foreign keys unresolved", message).with_fields(fields)
     }
 
-    /// An error of Kong's datastore layer with its number.
+    /// An error of Kong's datastore layer. `code` and `name` are Kong's identifiers for its type.
     pub fn coded(status: u16, code: u8, name: &str, message: String) -> Self {
         Self {
             status,
@@ -65,7 +65,7 @@ impl ApiError {
         }
     }
 
-    /// The same with what it is about.
+    /// Adds the fields that caused the error.
     pub fn with_fields(mut self, fields: Value) -> Self {
         self.body["fields"] = fields;
         self
@@ -84,7 +84,7 @@ impl ApiError {
         let what = if name.is_some() { "" } else { "primary key " };
         let message = format!(
             "could not find the entity with {what}'{}'",
-            lua_text::short(&fields)
+            lua_text::one_line(&fields)
         );
         Self::coded(404, 6, "not found", message).with_fields(fields)
     }
@@ -102,49 +102,51 @@ impl ApiError {
     }
 }
 
-/// `schema violation (config.limit: value should be …)`. Errors below the second level are printed as Lua tables.
-fn summary(one: &str, many: &str, fields: &Value) -> String {
+/// Joins the errors of all fields into one message, such as
+/// `schema violation (config.limit: value should be …)`. Errors below the second level are printed
+/// as Lua tables.
+fn summarize(singular: &str, plural: &str, fields: &Value) -> String {
     let mut parts: Vec<String> = Vec::new();
     for error in fields["@entity"].as_array().into_iter().flatten() {
-        parts.push(plain(error));
+        parts.push(error_text(error));
     }
-    for (name, error) in entries(fields)
+    for (name, error) in sorted_entries(fields)
         .into_iter()
         .filter(|(name, _)| name != "@entity")
     {
         if error.is_object() || error.is_array() {
             parts.extend(
-                entries(error)
+                sorted_entries(error)
                     .into_iter()
-                    .map(|(inner, error)| format!("{name}.{inner}: {}", plain(error))),
+                    .map(|(inner, error)| format!("{name}.{inner}: {}", error_text(error))),
             );
         } else {
-            parts.push(format!("{name}: {}", plain(error)));
+            parts.push(format!("{name}: {}", error_text(error)));
         }
     }
     let head = if parts.len() == 1 {
-        one.to_owned()
+        singular.to_owned()
     } else {
-        format!("{} {many}", parts.len())
+        format!("{} {plural}", parts.len())
     };
     format!("{head} ({})", parts.join("; "))
 }
 
-fn plain(error: &Value) -> String {
+fn error_text(error: &Value) -> String {
     error
         .as_str()
-        .map_or_else(|| lua_text::long(error), str::to_owned)
+        .map_or_else(|| lua_text::multi_line(error), str::to_owned)
 }
 
 /// The errors of a table in the order of its keys; positions count from 1.
-fn entries(errors: &Value) -> Vec<(String, &Value)> {
+fn sorted_entries(errors: &Value) -> Vec<(String, &Value)> {
     match errors {
         Value::Object(fields) => {
             let mut entries: Vec<_> = fields
                 .iter()
                 .map(|(name, error)| (name.clone(), error))
                 .collect();
-            entries.sort_by(|one, other| one.0.cmp(&other.0));
+            entries.sort_by(|(left, _), (right, _)| left.cmp(right));
             entries
         }
         Value::Array(items) => {
@@ -166,7 +168,7 @@ impl ApiError {
         let fields = json!({field: key});
         let message = format!(
             "primary key violation on key '{}'",
-            lua_text::short(&fields)
+            lua_text::one_line(&fields)
         );
         Self::coded(400, 3, "primary key violation", message).with_fields(fields)
     }

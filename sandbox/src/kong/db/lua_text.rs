@@ -1,6 +1,6 @@
 //! Prints values as Kong prints Lua tables in its messages: `{consumer=null,name="golden"}`.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 const KEYWORDS: [&str; 21] = [
     "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local",
@@ -8,58 +8,67 @@ const KEYWORDS: [&str; 21] = [
 ];
 
 /// A value on one line.
-pub fn short(value: &Value) -> String {
+pub fn one_line(value: &Value) -> String {
     let mut lines = Vec::new();
     write(value, "", "", &mut lines);
     lines.concat().trim_end_matches(',').to_owned()
 }
 
 /// A value with one entry a line.
-pub fn long(value: &Value) -> String {
+pub fn multi_line(value: &Value) -> String {
     let mut lines = Vec::new();
     write(value, "", "  ", &mut lines);
     lines.join("\n").trim_end_matches(',').to_owned()
 }
 
-/// Appends the lines of a value; `step` is the indentation of its entries.
+/// The fields of an object in the order of their keys, each with its key in Lua's syntax.
+fn object_entries(fields: &Map<String, Value>) -> Vec<(String, &Value)> {
+    let mut fields: Vec<_> = fields.iter().collect();
+    fields.sort_by_key(|(key, _)| *key);
+    fields
+        .into_iter()
+        .map(|(key, item)| (key_text(key), item))
+        .collect()
+}
+
+/// The items of a list, without the nulls that stand for valid positions in a list of errors.
+/// Items after such a gap need their position as a key; the others get an empty key.
+fn list_entries(items: &[Value]) -> Vec<(String, &Value)> {
+    let mut entries = Vec::new();
+    let mut has_gap = false;
+    for (index, item) in items.iter().enumerate() {
+        if item.is_null() {
+            has_gap = true;
+        } else if has_gap {
+            entries.push((format!("[{}]", index + 1), item));
+        } else {
+            entries.push((String::new(), item));
+        }
+    }
+    entries
+}
+
+/// Appends the lines of a value, with a trailing comma. Each level is indented by `step` more.
 fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
-    let entries: Vec<(String, &Value)> = match value {
-        Value::Object(fields) => {
-            let mut fields: Vec<_> = fields.iter().collect();
-            fields.sort_by_key(|(key, _)| *key);
-            fields
-                .into_iter()
-                .map(|(key, item)| (key_text(key), item))
-                .collect()
-        }
-        Value::Array(items) => {
-            // In a list of errors by position, good positions are absent.
-            let dense = items.iter().take_while(|item| !item.is_null()).count();
-            let numbered = |index: usize| {
-                if index < dense {
-                    String::new()
-                } else {
-                    format!("[{}]", index + 1)
-                }
-            };
-            let items = items.iter().enumerate().filter(|(_, item)| !item.is_null());
-            items.map(|(index, item)| (numbered(index), item)).collect()
-        }
+    let entries = match value {
+        Value::Object(fields) => object_entries(fields),
+        Value::Array(items) => list_entries(items),
         Value::String(text) => return lines.push(format!("{},", quote(text))),
         other => return lines.push(format!("{other},")),
     };
+
     lines.push("{".to_owned());
-    let inner = format!("{indent}{step}");
+    let inner_indent = format!("{indent}{step}");
     let equals = if step.is_empty() { "=" } else { " = " };
     for (key, item) in entries {
-        let from = lines.len();
-        write(item, &inner, step, lines);
+        let first_line = lines.len();
+        write(item, &inner_indent, step, lines);
         let label = if key.is_empty() {
             String::new()
         } else {
             format!("{key}{equals}")
         };
-        lines[from].insert_str(0, &format!("{inner}{label}"));
+        lines[first_line].insert_str(0, &format!("{inner_indent}{label}"));
     }
     if let Some(last) = lines.last_mut()
         && last.ends_with(',')
@@ -69,6 +78,7 @@ fn write(value: &Value, indent: &str, step: &str, lines: &mut Vec<String>) {
     lines.push(format!("{indent}}},"));
 }
 
+/// A key as Lua needs it: bare if it is an identifier, otherwise quoted in brackets.
 fn key_text(key: &str) -> String {
     let is_name = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -97,17 +107,17 @@ fn quote(text: &str) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{long, short};
+    use super::{multi_line, one_line};
 
     #[test]
     fn tables_are_printed_like_penlight_does() {
         let value = json!({"name": "a\"b", "service": null, "x-y": [1, {"end": true}], "late": [null, "bad"]});
         assert_eq!(
-            short(&value),
+            one_line(&value),
             r#"{late={[2]="bad"},name="a\"b",service=null,["x-y"]={1,{["end"]=true}}}"#
         );
         assert_eq!(
-            long(&json!({"redis": {"host": "missing"}, "a": []})),
+            multi_line(&json!({"redis": {"host": "missing"}, "a": []})),
             "{\n  a = {\n  },\n  redis = {\n    host = \"missing\"\n  }\n}"
         );
     }

@@ -1,6 +1,7 @@
-//! Tracks the migrations of plugins as Kong does: which have run, and which wait for their second part.
+//! Tracks the migrations of plugins as Kong does. Their SQL is not run: the store has no tables.
 //!
-//! Their SQL is not run: the store has no tables.
+//! A migration is *new* until `kong migrations up` runs it. If it has a second part, the teardown,
+//! it is then *pending* until `kong migrations finish`. After that it is *executed*.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,10 +14,11 @@ use crate::kong::conf::Conf;
 use crate::kong::lua::paths;
 use crate::kong::raw;
 
-/// Kong's own migrations after the base. The stand-in has none, but this module on the Lua path plays an upgrade of Kong.
+/// The module that lists Kong's own migrations. The stand-in has none, but a test can put this
+/// module on the Lua path to simulate an upgrade of Kong.
 const CORE: &str = "kong.db.migrations.core";
 
-/// Names by plugin.
+/// The names of migrations, by plugin.
 pub type Names = BTreeMap<String, Vec<String>>;
 
 /// How far a datastore is with the migrations of the listed plugins.
@@ -26,12 +28,14 @@ pub struct State {
     pub pending: Names,
     pub new: Names,
     /// The new migrations that have a second part.
-    torn_down: Names,
+    new_with_teardown: Names,
 }
 
 impl State {
+    /// Compares the migrations on the Lua path with those that the datastore has recorded.
+    ///
     /// # Errors
-    /// That the database is down, or that a plugin's list does not load.
+    /// The database is down, or a plugin's list does not load.
     pub fn of(conf: &Conf, store: &Store) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let path = paths::command_line(conf).path;
@@ -42,33 +46,20 @@ impl State {
             .into_iter()
             .map(|name| (format!("kong.plugins.{name}.migrations"), name));
         for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
-            let Some(list) = find(&path, &namespace) else {
+            let Some(list) = find_module(&path, &namespace) else {
                 continue;
             };
-            let known =
-                |names: &Names, name: &String| names.get(&plugin).is_some_and(|n| n.contains(name));
             for name in load::<Vec<String>>(&lua, &list)? {
-                let kind = if known(&data.migrations.executed, &name) {
-                    &mut state.executed
-                } else if known(&data.migrations.pending, &name) {
-                    &mut state.pending
+                if contains(&data.migrations.executed, &plugin, &name) {
+                    add(&mut state.executed, &plugin, &name);
+                } else if contains(&data.migrations.pending, &plugin, &name) {
+                    add(&mut state.pending, &plugin, &name);
                 } else {
-                    let module = format!("{namespace}.{name}");
-                    let file = find(&path, &module)
-                        .ok_or_else(|| format!("module '{module}' not found"))?;
-                    let steps: Option<Table> = load::<Table>(&lua, &file)?
-                        .get("postgres")
-                        .unwrap_or_default();
-                    if steps.is_some_and(|s| s.contains_key("teardown").unwrap_or_default()) {
-                        state
-                            .torn_down
-                            .entry(plugin.clone())
-                            .or_default()
-                            .push(name.clone());
+                    add(&mut state.new, &plugin, &name);
+                    if has_teardown(&lua, &path, &format!("{namespace}.{name}"))? {
+                        add(&mut state.new_with_teardown, &plugin, &name);
                     }
-                    &mut state.new
-                };
-                kind.entry(plugin.clone()).or_default().push(name);
+                }
             }
         }
         Ok(state)
@@ -76,24 +67,19 @@ impl State {
 
     /// Runs the new migrations. Returns the names of those that wait for their second part.
     pub fn up(&self, data: &mut Data) -> Names {
-        let waits = |plugin: &String, name: &String| {
-            self.torn_down.get(plugin).is_some_and(|n| n.contains(name))
-        };
         for (plugin, names) in &self.new {
             for name in names {
-                let migrations = &mut data.migrations;
-                let kind = if waits(plugin, name) {
-                    &mut migrations.pending
+                if contains(&self.new_with_teardown, plugin, name) {
+                    add(&mut data.migrations.pending, plugin, name);
                 } else {
-                    &mut migrations.executed
-                };
-                kind.entry(plugin.clone()).or_default().push(name.clone());
+                    add(&mut data.migrations.executed, plugin, name);
+                }
             }
         }
-        self.torn_down.clone()
+        self.new_with_teardown.clone()
     }
 
-    /// Runs the second parts.
+    /// Marks the pending migrations as executed.
     pub fn finish(&self, data: &mut Data) {
         for (plugin, names) in &self.pending {
             data.migrations.pending.remove(plugin);
@@ -106,7 +92,26 @@ impl State {
     }
 }
 
-fn find(path: &str, module: &str) -> Option<PathBuf> {
+fn contains(names: &Names, plugin: &str, name: &String) -> bool {
+    names.get(plugin).is_some_and(|list| list.contains(name))
+}
+
+fn add(names: &mut Names, plugin: &str, name: &str) {
+    names
+        .entry(plugin.to_owned())
+        .or_default()
+        .push(name.to_owned());
+}
+
+fn has_teardown(lua: &Lua, path: &str, module: &str) -> Result<bool, String> {
+    let file = find_module(path, module).ok_or_else(|| format!("module '{module}' not found"))?;
+    let migration: Table = load(lua, &file)?;
+    let steps: Option<Table> = migration.get("postgres").unwrap_or_default();
+    Ok(steps.is_some_and(|steps| steps.contains_key("teardown").unwrap_or_default()))
+}
+
+/// Finds the file of a module on a Lua search path.
+fn find_module(path: &str, module: &str) -> Option<PathBuf> {
     let name = module.replace('.', "/");
     path.split(';')
         .map(|entry| PathBuf::from(entry.replace('?', &name)))

@@ -1,4 +1,5 @@
-//! The Admin API's operations on the datastore, with Kong's errors.
+//! Finds, lists, writes and deletes entities in the datastore. Enforces the unique and foreign keys
+//! of Kong's database, with Kong's errors.
 
 use serde_json::{Map, Value, json};
 
@@ -18,7 +19,7 @@ pub struct PageQuery {
     /// `tags`, as written: `a,b` asks for both, `a/b` for one of them.
     pub tags: Option<String>,
     /// Whether the node has no database; then offsets are keys of its LMDB.
-    pub is_local: bool,
+    pub is_dbless: bool,
 }
 
 /// One page of a list.
@@ -31,19 +32,19 @@ pub struct Page {
 }
 
 impl Page {
-    /// The answer of the Admin API. `path` is that of the list; `query` is absent if the next page forgets it.
+    /// Renders the Admin API's answer. Its link to the next page has `path`, and repeats the
+    /// parameters of `query` if that is given.
     pub fn answer(self, path: &str, query: Option<&PageQuery>) -> Value {
         let mut answer = json!({"data": self.data, "next": null});
         if let Some(offset) = self.offset {
             let mut next = format!("{path}?offset={offset}");
-            let tags = query
-                .and_then(|query| query.tags.as_deref())
-                .map(|tags| ("tags", escape(tags)));
-            let size = query
-                .and_then(|query| query.size.clone())
-                .map(|size| ("size", size));
-            for (name, value) in tags.into_iter().chain(size) {
-                next.push_str(&format!("&{name}={value}"));
+            if let Some(query) = query {
+                if let Some(tags) = &query.tags {
+                    next.push_str(&format!("&tags={}", escape(tags)));
+                }
+                if let Some(size) = &query.size {
+                    next.push_str(&format!("&size={size}"));
+                }
             }
             answer["next"] = json!(next);
             answer["offset"] = json!(offset);
@@ -68,8 +69,9 @@ fn escape(text: &str) -> String {
 /// The id of the only workspace of a node without a database.
 const WORKSPACE: &str = "0dc6f45b-8f8d-40d2-a504-473544ee190b";
 
-const DEFAULT_PAGE: usize = 100;
-const MAX_PAGE: i64 = 1000;
+const DEFAULT_PAGE_SIZE: usize = 100;
+const MAX_PAGE_SIZE: f64 = 1000.0;
+const MAX_FILTER_TAGS: usize = 5;
 
 impl Data {
     /// One entity by id or by its own name field.
@@ -87,90 +89,56 @@ impl Data {
     /// A page of entities in id order.
     pub fn page(&self, kind: &str, scope: Scope<'_>, query: &PageQuery) -> Result<Page, ApiError> {
         let size = match &query.size {
-            None => DEFAULT_PAGE,
-            Some(text) => {
-                let invalid =
-                    |message: &str| ApiError::coded(400, 9, "invalid size", message.to_owned());
-                let number: f64 = text.parse().map_err(|_| invalid("size must be a number"))?;
-                // The range check makes the conversion exact.
-                #[allow(clippy::cast_possible_truncation)]
-                let number = if number.fract() == 0.0 {
-                    number as i64
-                } else {
-                    0
-                };
-                if !(1..=MAX_PAGE).contains(&number) {
-                    return Err(invalid("size must be an integer between 1 and 1000"));
-                }
-                usize::try_from(number).unwrap_or(DEFAULT_PAGE)
-            }
+            None => DEFAULT_PAGE_SIZE,
+            Some(text) => parse_page_size(text)?,
         };
-        let tags = query.tags.as_deref().map(Tags::parse).transpose()?;
+        let tags = query.tags.as_deref().map(TagFilter::parse).transpose()?;
         let after = query
             .offset
             .as_deref()
-            .map(|text| decode_offset(text, query.is_local))
+            .map(|text| decode_offset(text, query.is_dbless))
             .transpose()?;
-        let wanted = |entity: &&Value| {
-            scope.is_none_or(|(field, id)| entity[field]["id"].as_str() == Some(id))
-                && tags.as_ref().is_none_or(|tags| tags.fit(entity))
-                && after
-                    .as_deref()
-                    .is_none_or(|after| entity["id"].as_str().is_some_and(|id| id > after))
-        };
+
+        // One entity more than requested shows whether another page follows.
         let mut data: Vec<Value> = self
             .all(kind)
-            .filter(wanted)
+            .filter(|entity| scope.is_none_or(|(field, id)| entity[field]["id"] == id))
+            .filter(|entity| tags.as_ref().is_none_or(|tags| tags.matches(entity)))
+            .filter(|entity| after.as_deref().is_none_or(|after| id_of(entity) > after))
             .take(size + 1)
             .cloned()
             .collect();
-        let more = data.len() > size;
+        let has_more = data.len() > size;
         data.truncate(size);
-        let last = data
-            .last()
-            .and_then(|entity| entity["id"].as_str())
-            .unwrap_or_default()
-            .to_owned();
-        let offset = more.then(|| {
-            let key = if query.is_local {
-                format!("{kind}|{WORKSPACE}|*|{last}\0")
-            } else {
-                json!([last]).to_string()
-            };
-            encoding::base64(key.as_bytes())
-                .trim_end_matches('=')
-                .replace('+', "-")
-                .replace('/', "_")
-        });
+
+        let last_id = data.last().map(id_of).unwrap_or_default();
+        let offset = has_more.then(|| encode_offset(kind, last_id, query.is_dbless));
         Ok(Page { data, offset })
     }
 
     /// Adds an entity whose id is new.
     pub fn create(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
         if self.has(kind, &entity["id"]) {
-            return Err(ApiError::duplicate_key(
-                "id",
-                entity["id"].as_str().unwrap_or_default(),
-            ));
+            return Err(ApiError::duplicate_key("id", id_of(&entity)));
         }
         self.put(kind, entity)
     }
 
     /// Whether an entity has this id.
     pub fn has(&self, kind: &str, id: &Value) -> bool {
-        let table = self.entities.get(kind);
-        table
-            .zip(id.as_str())
-            .is_some_and(|(table, id)| table.contains_key(id))
+        let Some(table) = self.entities.get(kind) else {
+            return false;
+        };
+        id.as_str().is_some_and(|id| table.contains_key(id))
     }
 
-    /// Puts an entity in place of whatever has its id, after the checks a database makes.
+    /// Inserts or replaces an entity, after checking its unique and foreign keys.
     pub fn put(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
         self.check_unique(kind, &entity)?;
         for field in ["route", "service", "consumer"] {
             self.check_reference(&entity, field)?;
         }
-        let id = entity["id"].as_str().unwrap_or_default().to_owned();
+        let id = id_of(&entity).to_owned();
         self.entities
             .entry(kind.to_owned())
             .or_default()
@@ -181,8 +149,8 @@ impl Data {
     /// Deletes an entity and those that depend on it. Fails for a service that has routes.
     pub fn delete(&mut self, kind: &str, id: &str) -> Result<(), ApiError> {
         let field = kind.trim_end_matches('s');
-        let refers = |entity: &Value| entity[field]["id"].as_str() == Some(id);
-        if kind == "services" && self.all("routes").any(refers) {
+        let is_dependent = |entity: &Value| entity[field]["id"].as_str() == Some(id);
+        if kind == "services" && self.all("routes").any(is_dependent) {
             let message =
                 "an existing 'routes' entity references this 'services' entity".to_owned();
             let error = ApiError::coded(400, 4, "foreign key violation", message);
@@ -190,7 +158,7 @@ impl Data {
         }
         for dependent in ["plugins", "keyauth_credentials"] {
             if let Some(table) = self.entities.get_mut(dependent) {
-                table.retain(|_, entity| !refers(entity));
+                table.retain(|_, entity| !is_dependent(entity));
             }
         }
         if let Some(table) = self.entities.get_mut(kind) {
@@ -207,7 +175,7 @@ impl Data {
         if !KINDS.contains(&kind.as_str()) || self.has(&kind, &reference["id"]) {
             return Ok(());
         }
-        let text = lua_text::short(reference);
+        let text = lua_text::one_line(reference);
         let message =
             format!("the foreign key '{text}' does not reference an existing '{kind}' entity.");
         let error = ApiError::coded(400, 4, "foreign key violation", message);
@@ -215,6 +183,7 @@ impl Data {
     }
 
     fn check_unique(&self, kind: &str, entity: &Value) -> Result<(), ApiError> {
+        // Each unique key consists of one or more fields.
         let keys: &[&[&str]] = match kind {
             "plugins" => &[
                 &["consumer", "name", "route", "service"],
@@ -228,11 +197,11 @@ impl Data {
             if key.len() == 1 && entity[key[0]].is_null() {
                 continue;
             }
-            let same = |other: &&Value| {
+            let is_duplicate = |other: &Value| {
                 other["id"] != entity["id"]
                     && key.iter().all(|field| other[*field] == entity[*field])
             };
-            if self.all(kind).any(|other| same(&other)) {
+            if self.all(kind).any(is_duplicate) {
                 let fields: Map<String, Value> = key
                     .iter()
                     .map(|field| ((*field).to_owned(), entity[*field].clone()))
@@ -240,7 +209,7 @@ impl Data {
                 let fields = Value::Object(fields);
                 let message = format!(
                     "UNIQUE violation detected on '{}'",
-                    lua_text::short(&fields)
+                    lua_text::one_line(&fields)
                 );
                 return Err(
                     ApiError::coded(409, 5, "unique constraint violation", message)
@@ -271,12 +240,12 @@ pub fn name_field(kind: &str) -> Option<&'static str> {
 }
 
 /// A filter: `a,b` asks for both tags, `a/b` for one of them.
-struct Tags<'a> {
+struct TagFilter<'a> {
     wanted: Vec<&'a str>,
     any: bool,
 }
 
-impl<'a> Tags<'a> {
+impl<'a> TagFilter<'a> {
     fn parse(text: &'a str) -> Result<Self, ApiError> {
         if text.is_empty() {
             return Err(ApiError::invalid_tags("cannot be null"));
@@ -286,13 +255,13 @@ impl<'a> Tags<'a> {
         }
         let any = text.contains('/');
         let wanted: Vec<&str> = text.split([',', '/']).collect();
-        if wanted.len() > 5 {
+        if wanted.len() > MAX_FILTER_TAGS {
             return Err(ApiError::invalid_tags("cannot query more than 5 tags"));
         }
         Ok(Self { wanted, any })
     }
 
-    fn fit(&self, entity: &Value) -> bool {
+    fn matches(&self, entity: &Value) -> bool {
         let has = |tag: &&str| {
             entity["tags"]
                 .as_array()
@@ -306,10 +275,38 @@ impl<'a> Tags<'a> {
     }
 }
 
-fn decode_offset(text: &str, is_local: bool) -> Result<String, ApiError> {
+fn id_of(entity: &Value) -> &str {
+    entity["id"].as_str().unwrap_or_default()
+}
+
+fn parse_page_size(text: &str) -> Result<usize, ApiError> {
+    let invalid = |message: &str| ApiError::coded(400, 9, "invalid size", message.to_owned());
+    let size: f64 = text.parse().map_err(|_| invalid("size must be a number"))?;
+    if size.fract() != 0.0 || !(1.0..=MAX_PAGE_SIZE).contains(&size) {
+        return Err(invalid("size must be an integer between 1 and 1000"));
+    }
+    // The checks above make the conversion exact.
+    Ok(size as usize)
+}
+
+/// Encodes the position after `last_id` as Kong does: the entity's key in URL-safe base64.
+fn encode_offset(kind: &str, last_id: &str, is_dbless: bool) -> String {
+    let key = if is_dbless {
+        format!("{kind}|{WORKSPACE}|*|{last_id}\0")
+    } else {
+        json!([last_id]).to_string()
+    };
+    encoding::base64(key.as_bytes())
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_")
+}
+
+/// Returns the id that [`encode_offset`] has put into an offset.
+fn decode_offset(text: &str, is_dbless: bool) -> Result<String, ApiError> {
     let decode = || {
         let bytes = encoding::base64_decode(text)?;
-        if is_local {
+        if is_dbless {
             let key = String::from_utf8(bytes).ok()?;
             return key
                 .rsplit('|')

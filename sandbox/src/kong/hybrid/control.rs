@@ -1,11 +1,14 @@
-//! The control plane, which has the database.
+//! The control plane's side of Kong's hybrid mode.
+//!
+//! For each poll of a data plane, it exports the configuration from the database, checks that the
+//! data plane has compatible plugins, and records the result for `/clustering/data-planes`.
 
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::{Hello, loaded};
+use super::{Hello, plugin_versions};
 use crate::kong::db::{ApiError, Data, KINDS, PageQuery};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
@@ -15,15 +18,22 @@ use crate::kong::{encoding, log};
 const TABLE: &str = "clustering_data_planes";
 
 /// How long a data plane's row may be out of date, in seconds; Kong refreshes it with each ping.
-const PING: u64 = 30;
+const PING_INTERVAL_SECS: u64 = 30;
 
 /// How long Kong keeps the row of a data plane that is gone, in seconds.
-const KEPT: u64 = 1_209_600;
+const ROW_TTL_SECS: u64 = 1_209_600;
 
 /// When the certificates of data planes expire. The stand-in does not read them.
-const CERTIFICATE_ENDS: u64 = 4_102_444_800;
+const CERTIFICATE_EXPIRY: u64 = 4_102_444_800;
 
-fn now() -> u64 {
+/// Why a data plane must not get the configuration.
+struct Incompatibility {
+    /// Kong's value for the data plane's `sync_status`.
+    status: &'static str,
+    reason: String,
+}
+
+fn unix_time() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map(|since| since.as_secs())
@@ -31,52 +41,67 @@ fn now() -> u64 {
 }
 
 /// Answers a data plane. It gets the configuration only if it does not have it yet and can run it.
-pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, ApiError> {
-    let hello: Hello = serde_json::from_slice(&request.body).map_err(|_| ApiError {
-        status: 400,
-        body: json!({"message": "unknown data plane"}),
-    })?;
+pub fn answer_poll(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, ApiError> {
+    let hello: Hello = serde_json::from_slice(&request.body)
+        .map_err(|_| ApiError::plain(400, "unknown data plane"))?;
+
     let data = node.store().read()?;
-    let mut exported = export(&data);
+    let mut config = export(&data);
     // Kong exports an entity as it reads it, in the shape of the loaded schema.
-    if let Some(Value::Array(plugins)) = exported.get_mut("plugins") {
+    if let Some(Value::Array(plugins)) = config.get_mut("plugins") {
         let read = node.engine.read("plugins", std::mem::take(plugins));
-        *plugins = read.map_err(|error| ApiError {
-            status: 500,
-            body: json!({"message": error.to_string()}),
-        })?;
+        *plugins = read.map_err(|error| ApiError::plain(500, &error.to_string()))?;
     }
-    let text = exported.to_string();
-    let refusal = incompatible(node, &exported, &hello);
-    let status = refusal.as_ref().map_or("normal", |(status, _)| status);
+    let text = config.to_string();
+
+    let refusal = find_incompatibility(node, &config, &hello);
     let ip = request.peer.ip().to_string();
-    let seen = now();
-    let known = data
+    record_data_plane(node, &data, &hello, &ip, refusal.as_ref())?;
+
+    let is_up_to_date = encoding::md5(text.as_bytes()) == hello.config_hash;
+    if refusal.is_some() || is_up_to_date {
+        return Ok(None);
+    }
+    Ok(Some(text))
+}
+
+/// Updates the row of a data plane, and logs a refusal. Does nothing while the row is current,
+/// because data planes poll several times a second.
+fn record_data_plane(
+    node: &Node,
+    data: &Data,
+    hello: &Hello,
+    ip: &str,
+    refusal: Option<&Incompatibility>,
+) -> Result<(), ApiError> {
+    let status = refusal.map_or("normal", |refusal| refusal.status);
+    let now = unix_time();
+    let stored_row = data
         .entities
         .get(TABLE)
         .and_then(|rows| rows.get(&hello.id));
-    let same = known.is_some_and(|row| {
+    let is_current = stored_row.is_some_and(|row| {
         row["config_hash"] == hello.config_hash
             && row["sync_status"] == status
             && row["last_seen"]
                 .as_u64()
-                .is_some_and(|last| seen < last + PING)
+                .is_some_and(|last| now < last + PING_INTERVAL_SECS)
     });
-    if !same {
-        if let Some((_, why)) = &refusal {
+    if !is_current {
+        if let Some(Incompatibility { reason, .. }) = refusal {
             log::write(
                 "warn",
                 &format!(
                     "*1293 [lua] control_plane.lua:439: [clustering] unable to send updated configuration to data plane: \
-                     {why} [id: {}, host: {}, ip: {ip}, version: {}], client: {ip}, server: kong_cluster_listener",
+                     {reason} [id: {}, host: {}, ip: {ip}, version: {}], client: {ip}, server: kong_cluster_listener",
                     hello.id, hello.hostname, hello.version
                 ),
             );
         }
         let row = json!({
             "id": hello.id, "ip": ip, "hostname": hello.hostname, "version": hello.version, "labels": hello.labels,
-            "config_hash": hello.config_hash, "sync_status": status, "last_seen": seen, "updated_at": seen,
-            "rpc_capabilities": [], "cert_details": {"expiry_timestamp": CERTIFICATE_ENDS},
+            "config_hash": hello.config_hash, "sync_status": status, "last_seen": now, "updated_at": now,
+            "rpc_capabilities": [], "cert_details": {"expiry_timestamp": CERTIFICATE_EXPIRY},
         });
         node.store()
             .write(|data: &mut Data| -> Result<(), ApiError> {
@@ -87,48 +112,44 @@ pub fn outlet(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, Api
                 Ok(())
             })?;
     }
-    let new = encoding::md5(text.as_bytes()) != hello.config_hash;
-    Ok((refusal.is_none() && new).then_some(text))
+    Ok(())
 }
 
 /// `GET /clustering/data-planes`.
 pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
     if node.engine.host().conf.text("role") != "control_plane" {
         let message = "this endpoint is only available when Kong is configured to run as Control Plane for the cluster";
-        return Err(ApiError {
-            status: 400,
-            body: json!({"message": message}),
-        });
+        return Err(ApiError::plain(400, message));
     }
     let mut page = node.store().read()?.page(TABLE, None, query)?;
     for row in &mut page.data {
         // Kong forgets a data plane after this time.
         let last = row["last_seen"].as_u64().unwrap_or_default();
-        row["ttl"] = json!((last + KEPT).saturating_sub(now()));
+        row["ttl"] = json!((last + ROW_TTL_SECS).saturating_sub(unix_time()));
     }
     Ok((200, page.answer("/clustering/data-planes", Some(query))))
 }
 
 /// The configuration for data planes: without disabled entities and those that depend on a disabled service.
 fn export(data: &Data) -> Value {
-    let disabled = |row: &Value| row["enabled"] == false;
-    let gone: Vec<&Value> = data
+    let is_disabled = |row: &Value| row["enabled"] == false;
+    let disabled_services: Vec<&Value> = data
         .all("services")
-        .filter(|row| disabled(row))
+        .filter(|row| is_disabled(row))
         .map(|row| &row["id"])
         .collect();
-    let routeless: Vec<&Value> = data
+    let disabled_routes: Vec<&Value> = data
         .all("routes")
-        .filter(|row| gone.contains(&&row["service"]["id"]))
+        .filter(|row| disabled_services.contains(&&row["service"]["id"]))
         .map(|row| &row["id"])
         .collect();
-    let kept = |kind: &str, row: &&Value| match kind {
-        "services" => !disabled(row),
-        "routes" => !routeless.contains(&&row["id"]),
+    let is_exported = |kind: &str, row: &&Value| match kind {
+        "services" => !is_disabled(row),
+        "routes" => !disabled_routes.contains(&&row["id"]),
         "plugins" => {
-            !disabled(row)
-                && !gone.contains(&&row["service"]["id"])
-                && !routeless.contains(&&row["route"]["id"])
+            !is_disabled(row)
+                && !disabled_services.contains(&&row["service"]["id"])
+                && !disabled_routes.contains(&&row["route"]["id"])
         }
         _ => true,
     };
@@ -138,7 +159,7 @@ fn export(data: &Data) -> Value {
         root.insert(
             kind.to_owned(),
             data.all(kind)
-                .filter(|row| kept(kind, row))
+                .filter(|row| is_exported(kind, row))
                 .cloned()
                 .collect(),
         );
@@ -146,23 +167,31 @@ fn export(data: &Data) -> Value {
     Value::Object(root)
 }
 
-/// Why a data plane must not get the configuration: Kong's status and message.
-fn incompatible(node: &Node, exported: &Value, theirs: &Hello) -> Option<(&'static str, String)> {
-    let ours = loaded(node)?;
-    exported["plugins"].as_array()?.iter().find_map(|row| {
+/// Checks that the data plane has each configured plugin, in the same major version and no newer
+/// minor version.
+fn find_incompatibility(node: &Node, config: &Value, hello: &Hello) -> Option<Incompatibility> {
+    let versions = plugin_versions(node)?;
+    config["plugins"].as_array()?.iter().find_map(|row| {
         let name = row["name"].as_str()?;
-        let version = ours.get(name)?;
-        let Some(other) = theirs.plugins.get(name) else {
-            let why = format!("configured {name} plugin {version} is missing from data plane");
-            return Some(("plugin_set_incompatible", why));
+        let version = versions.get(name)?;
+        let Some(remote_version) = hello.plugins.get(name) else {
+            return Some(Incompatibility {
+                status: "plugin_set_incompatible",
+                reason: format!("configured {name} plugin {version} is missing from data plane"),
+            });
         };
+
         let (major, minor) = major_minor(version)?;
-        let (their_major, their_minor) = major_minor(other)?;
-        (major != their_major || minor < their_minor).then(|| {
-            let why = format!(
-                "configured data plane {name} plugin version {other} is different to control plane plugin version {version}"
-            );
-            ("plugin_version_incompatible", why)
+        let (remote_major, remote_minor) = major_minor(remote_version)?;
+        if remote_major == major && remote_minor <= minor {
+            return None;
+        }
+        Some(Incompatibility {
+            status: "plugin_version_incompatible",
+            reason: format!(
+                "configured data plane {name} plugin version {remote_version} is different to \
+                 control plane plugin version {version}"
+            ),
         })
     })
 }

@@ -1,4 +1,5 @@
-//! The data plane, which only has a copy of the configuration.
+//! The data plane's side of Kong's hybrid mode: polls the control plane, and applies each new
+//! configuration.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,34 +7,35 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::{Hello, OUTLET, loaded};
+use super::{Hello, OUTLET, plugin_versions};
 use crate::kong::db::Data;
-use crate::kong::lua::host::{hostname, parse_with};
+use crate::kong::lua::host::{hostname, parse_config};
 use crate::kong::node::Node;
 use crate::kong::{encoding, log, version};
 
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the configuration of a data plane equal to that of its control plane. One worker does this for the node.
-pub fn follow(node: &Rc<Node>) {
+pub fn follow_control_plane(node: &Rc<Node>) {
     let node = Rc::clone(node);
     spawn_local(async move {
-        let control = node
+        let control_plane = node
             .engine
             .host()
             .conf
             .text("cluster_control_plane")
             .to_owned();
-        let url = format!("http://{control}{OUTLET}");
-        let client = kctl_net::http::direct()
-            .timeout(Duration::from_secs(5))
-            .build();
+        let url = format!("http://{control_plane}{OUTLET}");
+        let client = kctl_net::http::direct().timeout(REQUEST_TIMEOUT).build();
         let client = client.unwrap_or_default();
-        let mut refused = String::new();
+
+        // The control plane keeps sending a rejected configuration, which is logged only once.
+        let mut last_rejected = String::new();
         while !node.engine.host().exiting.get() {
-            if let Some(text) = ask(&node, &client, &url).await
-                && text != refused
-                && let Err(error) = take(&node, &text)
+            if let Some(text) = fetch_config(&node, &client, &url).await
+                && text != last_rejected
+                && let Err(error) = apply_config(&node, &text)
             {
                 log::write(
                     "error",
@@ -42,15 +44,15 @@ pub fn follow(node: &Rc<Node>) {
                          control plane {error}, context: ngx.timer"
                     ),
                 );
-                refused = text;
+                last_rejected = text;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
 }
 
-/// Fetches the control plane's configuration if it differs. Retries if the control plane does not answer.
-async fn ask(node: &Node, client: &reqwest::Client, url: &str) -> Option<String> {
+/// Fetches the control plane's configuration. `None` if it sends no new one, or does not answer.
+async fn fetch_config(node: &Node, client: &reqwest::Client, url: &str) -> Option<String> {
     let host = node.engine.host();
     let labels = host.conf.text("cluster_dp_labels");
     let hello = Hello {
@@ -61,9 +63,9 @@ async fn ask(node: &Node, client: &reqwest::Client, url: &str) -> Option<String>
         labels: labels
             .split(',')
             .filter_map(|pair| pair.split_once(':'))
-            .map(owned)
+            .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
             .collect(),
-        plugins: loaded(node)?,
+        plugins: plugin_versions(node)?,
     };
     let answer = client.post(url).json(&hello).send().await.ok()?;
     if answer.status() == http::StatusCode::OK {
@@ -73,12 +75,8 @@ async fn ask(node: &Node, client: &reqwest::Client, url: &str) -> Option<String>
     }
 }
 
-fn owned((key, value): (&str, &str)) -> (String, String) {
-    (key.trim().to_owned(), value.trim().to_owned())
-}
-
-fn take(node: &Node, text: &str) -> Result<(), String> {
-    let parsed = parse_with(node.engine.lua(), text).map_err(|error| error.message())?;
+fn apply_config(node: &Node, text: &str) -> Result<(), String> {
+    let parsed = parse_config(node.engine.lua(), text).map_err(|error| error.message())?;
     // An empty configuration from a control plane also has a hash.
     let new = Data {
         hash: encoding::md5(text.as_bytes()),

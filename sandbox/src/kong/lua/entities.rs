@@ -1,4 +1,7 @@
-//! Validates and completes entities with the schemas that a VM has loaded.
+//! Validates entities and fills in their defaults, with the schemas that a VM has loaded.
+//!
+//! The prelude's `dao.lua` does the work. These functions convert between JSON and Lua, and store
+//! nothing.
 
 use mlua::{Function, Lua, Table, Value as LuaValue};
 use serde_json::Value;
@@ -27,18 +30,20 @@ pub struct EntityInput<'a> {
 }
 
 /// A function of `dao.lua`.
-fn dao(lua: &Lua, name: &str) -> mlua::Result<Function> {
+fn dao_function(lua: &Lua, name: &str) -> mlua::Result<Function> {
     let require: Function = lua.globals().get("require")?;
     require.call::<Table>("kong.standin.dao")?.get(name)
 }
 
 /// Validates and completes an entity without a look at the datastore. `is_text` says that all values came as text.
 pub fn complete(lua: &Lua, kind: &str, value: &Value, is_text: bool) -> Result<Value, Refusal> {
-    let call = || dao(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_text));
-    entity(lua, call())
+    let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_text));
+    convert_result(lua, call())
 }
 
-fn entity(
+/// Converts what `dao.lua` returns: the entity, or else `nil`, the errors by field, and a flag if
+/// these errors are unresolved references.
+fn convert_result(
     lua: &Lua,
     result: mlua::Result<(LuaValue, LuaValue, Option<bool>)>,
 ) -> Result<Value, Refusal> {
@@ -59,59 +64,71 @@ fn entity(
 impl Engine {
     /// Converts stored entities to the shape of the currently loaded schemas.
     pub fn read(&self, kind: &str, stored: Vec<Value>) -> mlua::Result<Vec<Value>> {
-        // No other schema ever changes.
+        // Only the schemas of plugins can change after an entity was stored.
         if kind != "plugins" || stored.is_empty() {
             return Ok(stored);
         }
         let rows = json::to_lua(&self.lua, &Value::Array(stored))?;
-        let rows: Vec<LuaValue> = dao(&self.lua, "read_all")?.call((kind, rows))?;
+        let rows: Vec<LuaValue> = dao_function(&self.lua, "read_all")?.call((kind, rows))?;
         rows.iter()
             .map(|row| json::from_lua(&self.lua, row))
             .collect()
     }
 
     /// Validates and completes a new entity.
-    pub fn insert(&self, kind: &str, given: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete(kind, given, "insert")
+    pub fn insert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
+        self.complete(kind, input, "insert")
     }
 
     /// Validates and completes an entity that replaces another, if there is one.
-    pub fn upsert(&self, kind: &str, given: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete(kind, given, "upsert")
+    pub fn upsert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
+        self.complete(kind, input, "upsert")
     }
 
     fn complete(
         &self,
         kind: &str,
-        given: &EntityInput<'_>,
+        input: &EntityInput<'_>,
         context: &str,
     ) -> Result<Value, Refusal> {
         let call = || {
-            let value = json::to_lua(&self.lua, given.value)?;
-            dao(&self.lua, "insert")?.call((kind, value, given.is_text, context, given.by_name))
+            let value = json::to_lua(&self.lua, input.value)?;
+            dao_function(&self.lua, "insert")?.call((
+                kind,
+                value,
+                input.is_text,
+                context,
+                input.by_name,
+            ))
         };
-        entity(&self.lua, call())
+        convert_result(&self.lua, call())
     }
 
-    /// Validates `stored` changed by a request.
+    /// Applies a patch to the `stored` entity, and validates the result.
     pub fn update(
         &self,
         kind: &str,
         stored: &Value,
-        given: &EntityInput<'_>,
+        input: &EntityInput<'_>,
     ) -> Result<Value, Refusal> {
         let call = || {
             let stored = json::to_lua(&self.lua, stored)?;
-            let patch = json::to_lua(&self.lua, given.value)?;
-            dao(&self.lua, "update")?.call((kind, stored, patch, given.is_text, given.by_name))
+            let patch = json::to_lua(&self.lua, input.value)?;
+            dao_function(&self.lua, "update")?.call((
+                kind,
+                stored,
+                patch,
+                input.is_text,
+                input.by_name,
+            ))
         };
-        entity(&self.lua, call())
+        convert_result(&self.lua, call())
     }
 
     /// A schema as the Admin API shows it; `kind` is `plugins`, `entities`, or `configs` for a
     /// plugin's configuration alone.
     pub fn schema(&self, kind: &str, name: &str) -> mlua::Result<Option<Value>> {
-        let schema: LuaValue = dao(&self.lua, "schema")?.call((kind, name))?;
+        let schema: LuaValue = dao_function(&self.lua, "schema")?.call((kind, name))?;
         if schema.is_nil() {
             Ok(None)
         } else {

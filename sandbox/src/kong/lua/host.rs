@@ -1,4 +1,4 @@
-//! The functions behind `kong.standin.host`.
+//! The Rust functions that the stand-in's Lua code calls, as the module `kong.standin.host`.
 
 mod datastore;
 mod init;
@@ -9,12 +9,34 @@ mod text;
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use mlua::{Lua, Result, Table, Value as LuaValue};
+use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Result, Table, Value as LuaValue};
 
 use super::{Host, Phase, json};
 
-pub use init::parse_with;
-pub use process::{hostname, request_tail};
+pub use init::parse_config;
+pub use process::{hostname, request_log_context};
+
+/// The Lua module while its functions are registered.
+struct HostModule<'a> {
+    lua: &'a Lua,
+    host: &'a Rc<Host>,
+    table: &'a Table,
+}
+
+impl HostModule<'_> {
+    /// Adds a function, which is called with the VM, the host's state and the Lua arguments.
+    fn define<A: FromLuaMulti, R: IntoLuaMulti>(
+        &self,
+        name: &str,
+        function: impl Fn(&Lua, &Host, A) -> Result<R> + 'static,
+    ) -> Result<()> {
+        let host = Rc::clone(self.host);
+        let function = self
+            .lua
+            .create_function(move |lua, args| function(lua, &host, args))?;
+        self.table.set(name, function)
+    }
+}
 
 /// Builds the table of host functions.
 pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
@@ -23,14 +45,23 @@ pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
     let version = crate::kong::version::simulated();
     table.set("version", version.to_string())?;
     table.set("version_num", version.number())?;
-    table.set("version_parts", [version.0, version.1, version.2])?;
+    table.set(
+        "version_parts",
+        [version.major, version.minor, version.patch],
+    )?;
     table.set("array_mt", json::array_metatable(lua)?)?;
     table.set("in_cli", host.phase.get() == Phase::Cli)?;
-    process::register(lua, host, &table)?;
-    text::register(lua, host, &table)?;
-    datastore::register(lua, host, &table)?;
-    init::register(lua, host, &table)?;
-    servers::register(lua, host, &table)?;
+
+    let module = HostModule {
+        lua,
+        host,
+        table: &table,
+    };
+    process::register(&module)?;
+    text::register(&module)?;
+    datastore::register(&module)?;
+    init::register(&module)?;
+    servers::register(&module)?;
     Ok(table)
 }
 

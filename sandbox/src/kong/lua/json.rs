@@ -10,7 +10,7 @@ const ARRAY_MT: &str = "kong.standin.array_mt";
 const MAX_DEPTH: usize = 64;
 
 /// A list with a higher position becomes an object, so that a gap cannot fill the memory.
-const LONGEST: usize = 32_768;
+const MAX_LIST_LENGTH: usize = 32_768;
 
 /// The metatable that marks arrays; made on first use.
 pub fn array_metatable(lua: &Lua) -> Result<Table> {
@@ -49,11 +49,11 @@ pub fn to_lua(lua: &Lua, value: &Value) -> Result<LuaValue> {
 
 /// A Lua value as JSON. Functions and userdata have no JSON form and are an error.
 pub fn from_lua(lua: &Lua, value: &LuaValue) -> Result<Value> {
-    let arrays = array_metatable(lua)?;
-    convert(value, &arrays, 0)
+    let array_marker = array_metatable(lua)?;
+    convert(value, &array_marker, 0)
 }
 
-fn convert(value: &LuaValue, arrays: &Table, depth: usize) -> Result<Value> {
+fn convert(value: &LuaValue, array_marker: &Table, depth: usize) -> Result<Value> {
     if depth > MAX_DEPTH {
         return Err(mlua::Error::runtime("Cannot serialise, excessive depth"));
     }
@@ -64,36 +64,16 @@ fn convert(value: &LuaValue, arrays: &Table, depth: usize) -> Result<Value> {
         LuaValue::Number(number) => Value::Number(to_number(*number)),
         LuaValue::String(text) => Value::String(text.to_string_lossy()),
         LuaValue::Table(table) => {
-            let is_array = table.metatable().is_some_and(|meta| meta == *arrays);
+            let is_array = table.metatable().is_some_and(|meta| meta == *array_marker);
             let length = if is_array {
                 Some(table.raw_len())
             } else {
                 list_length(table)?
             };
-            if let Some(length) = length {
-                let mut items = Vec::with_capacity(length);
-                for index in 1..=length {
-                    items.push(convert(&table.raw_get(index)?, arrays, depth + 1)?);
-                }
-                return Ok(Value::Array(items));
+            match length {
+                Some(length) => convert_list(table, length, array_marker, depth)?,
+                None => convert_object(table, array_marker, depth)?,
             }
-            let mut entries = Map::new();
-            for pair in table.pairs::<LuaValue, LuaValue>() {
-                let (key, item) = pair?;
-                let key = match key {
-                    LuaValue::String(text) => text.to_string_lossy(),
-                    LuaValue::Integer(integer) => integer.to_string(),
-                    LuaValue::Number(number) => number.to_string(),
-                    other => {
-                        return Err(mlua::Error::runtime(format!(
-                            "Cannot serialise {}: table key must be a number or string",
-                            other.type_name()
-                        )));
-                    }
-                };
-                entries.insert(key, convert(&item, arrays, depth + 1)?);
-            }
-            Value::Object(entries)
         }
         other => {
             return Err(mlua::Error::runtime(format!(
@@ -102,6 +82,34 @@ fn convert(value: &LuaValue, arrays: &Table, depth: usize) -> Result<Value> {
             )));
         }
     })
+}
+
+fn convert_list(table: &Table, length: usize, array_marker: &Table, depth: usize) -> Result<Value> {
+    let mut items = Vec::with_capacity(length);
+    for index in 1..=length {
+        items.push(convert(&table.raw_get(index)?, array_marker, depth + 1)?);
+    }
+    Ok(Value::Array(items))
+}
+
+fn convert_object(table: &Table, array_marker: &Table, depth: usize) -> Result<Value> {
+    let mut entries = Map::new();
+    for pair in table.pairs::<LuaValue, LuaValue>() {
+        let (key, item) = pair?;
+        let key = match key {
+            LuaValue::String(text) => text.to_string_lossy(),
+            LuaValue::Integer(integer) => integer.to_string(),
+            LuaValue::Number(number) => number.to_string(),
+            other => {
+                return Err(mlua::Error::runtime(format!(
+                    "Cannot serialise {}: table key must be a number or string",
+                    other.type_name()
+                )));
+            }
+        };
+        entries.insert(key, convert(&item, array_marker, depth + 1)?);
+    }
+    Ok(Value::Object(entries))
 }
 
 /// The highest position in a table that has only positions as keys, as in a list with gaps. An empty table is no list.
@@ -115,7 +123,8 @@ fn list_length(table: &Table) -> Result<Option<usize>> {
                 .and_then(|key| usize::try_from(key).ok()),
             _ => None,
         };
-        let Some(position) = position.filter(|position| (1..=LONGEST).contains(position)) else {
+        let Some(position) = position.filter(|position| (1..=MAX_LIST_LENGTH).contains(position))
+        else {
             return Ok(None);
         };
         length = length.max(Some(position));
@@ -125,8 +134,9 @@ fn list_length(table: &Table) -> Result<Option<usize>> {
 
 /// Integral doubles are integers in JSON, as cjson prints them.
 fn to_number(number: f64) -> Number {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    if number.fract() == 0.0 && number.abs() < EXACT {
+    /// 2^53: a double represents every integer below it.
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+    if number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER {
         // The bounds make the conversion exact.
         #[allow(clippy::cast_possible_truncation)]
         return Number::from(number as i64);

@@ -16,6 +16,7 @@ pub struct SearchPaths {
 
 const OPENRESTY: &str = "/usr/local/openresty";
 
+/// OpenResty's built-in `package.path`.
 fn default_path() -> String {
     let mut entries = Vec::new();
     for suffix in ["ljbc", "lua"] {
@@ -39,6 +40,7 @@ fn default_path() -> String {
     entries.join(";")
 }
 
+/// OpenResty's built-in `package.cpath`.
 fn default_cpath() -> String {
     [
         format!("{OPENRESTY}/site/lualib/?.so"),
@@ -78,16 +80,17 @@ pub fn command_line(conf: &Conf) -> SearchPaths {
 
 /// `lua_package_path` as `nginx-kong.conf` has it: the `LUA_PATH` of the command line's environment leaks in.
 pub fn rendered_path(conf: &Conf) -> String {
-    let leaked = std::env::var("LUA_PATH").unwrap_or_default();
-    format!("{};{leaked};;", conf.text("lua_package_path"))
+    let from_environment = std::env::var("LUA_PATH").unwrap_or_default();
+    format!("{};{from_environment};;", conf.text("lua_package_path"))
 }
 
 /// `lua_package_cpath` as `nginx-kong.conf` has it.
 pub fn rendered_cpath(conf: &Conf) -> String {
-    let leaked = std::env::var("LUA_CPATH").unwrap_or_default();
-    format!("{};{leaked};;", conf.text("lua_package_cpath"))
+    let from_environment = std::env::var("LUA_CPATH").unwrap_or_default();
+    format!("{};{from_environment};;", conf.text("lua_package_cpath"))
 }
 
+/// Removes the `;;` that stands for the defaults, and other empty entries.
 fn user_part(path: &str) -> String {
     let entries: Vec<&str> = path.split(';').filter(|entry| !entry.is_empty()).collect();
     entries.join(";")

@@ -30,90 +30,110 @@ pub struct BoundSocket {
     pub server: Server,
     /// Its address.
     pub address: SocketAddr,
-    /// The socket; shared with the cycle before when the address did not change.
+    /// The socket. A reload reuses it if the address stays the same.
     pub socket: Rc<TcpListener>,
     /// Present on a listener with the flag `ssl`.
     pub tls: Option<Tls>,
 }
 
-/// Rounds of attempts, half a second apart, as nginx makes them.
-const ATTEMPTS: usize = 5;
-const PAUSE: Duration = Duration::from_millis(500);
+/// A listener that the configuration asks for.
+struct Endpoint {
+    server: Server,
+    address: SocketAddr,
+    tls: Option<Tls>,
+}
+
+/// nginx tries five times to bind its ports, half a second apart.
+const BIND_ATTEMPTS: usize = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// nginx's default.
 const BACKLOG: i32 = 511;
 
-/// Opens every listener of a configuration, taking over what `inherited` has open already. Complaints go to
-/// `complain`, line by line.
+/// Opens every listener of a configuration, and reuses the `inherited` sockets of the previous one.
+/// Passes each error to `report_error`.
 pub fn open(
     conf: &Conf,
     inherited: &[BoundSocket],
-    mut complain: impl FnMut(&str),
+    mut report_error: impl FnMut(&str),
 ) -> Result<Vec<BoundSocket>, ()> {
-    let mut wanted = Vec::new();
+    let endpoints = configured_endpoints(conf).map_err(|error| report_error(&error))?;
+    for attempt in 0..BIND_ATTEMPTS {
+        if attempt > 0 {
+            std::thread::sleep(RETRY_PAUSE);
+        }
+        let mut sockets = Vec::with_capacity(endpoints.len());
+        for endpoint in &endpoints {
+            match open_endpoint(endpoint, inherited) {
+                Ok(socket) => sockets.push(socket),
+                Err(error) => report_error(&error),
+            }
+        }
+        if sockets.len() == endpoints.len() {
+            return Ok(sockets);
+        }
+    }
+    Err(())
+}
+
+/// Lists the listeners of the node's role, and loads their certificates.
+fn configured_endpoints(conf: &Conf) -> Result<Vec<Endpoint>, String> {
+    let mut endpoints = Vec::new();
     let role = conf.text("role");
-    for (server, key, open) in [
+    for (server, key, is_served) in [
         (Server::Proxy, "proxy_listen", role != "control_plane"),
         (Server::Admin, "admin_listen", role != "data_plane"),
         (Server::Status, "status_listen", true),
         (Server::Cluster, "cluster_listen", role == "control_plane"),
     ] {
-        if !open {
+        if !is_served {
             continue;
         }
         for listener in conf.listeners(key) {
-            let is_encrypted = listener.ssl && server != Server::Cluster;
-            let tls = is_encrypted
-                .then(|| Tls::load(conf, key.trim_end_matches("_listen")))
-                .transpose();
-            let tls = tls.map_err(|error| {
-                complain(&format!("cannot load certificate for {key}: {error}"))
-            })?;
-            wanted.push((server, listener.address, tls));
+            // The stand-in's data planes poll over plain HTTP.
+            let tls = if listener.ssl && server != Server::Cluster {
+                let tls = Tls::load(conf, key.trim_end_matches("_listen"))
+                    .map_err(|error| format!("cannot load certificate for {key}: {error}"))?;
+                Some(tls)
+            } else {
+                None
+            };
+            endpoints.push(Endpoint {
+                server,
+                address: listener.address,
+                tls,
+            });
         }
     }
+
     // The servers of a custom template answer like the Status API.
-    wanted.extend(
-        template::listeners(conf)
-            .into_iter()
-            .map(|address| (Server::Status, address, None)),
-    );
-    for attempt in 0..ATTEMPTS {
-        if attempt > 0 {
-            std::thread::sleep(PAUSE);
-        }
-        let mut bound = Vec::with_capacity(wanted.len());
-        let mut taken = false;
-        for (server, address, tls) in &wanted {
-            if let Some(open) = inherited.iter().find(|open| open.address == *address) {
-                bound.push(BoundSocket {
-                    server: *server,
-                    tls: tls.clone(),
-                    ..open.clone()
-                });
-                continue;
-            }
-            match bind(address) {
-                Ok(socket) => bound.push(BoundSocket {
-                    server: *server,
-                    tls: tls.clone(),
-                    address: *address,
-                    socket: Rc::new(socket),
-                }),
-                Err(error) => {
-                    taken = true;
-                    let number = error.raw_os_error().unwrap_or_default();
-                    complain(&format!(
-                        "bind() to {address} failed ({number}: {})",
-                        words(&error)
-                    ));
-                }
-            }
-        }
-        if !taken {
-            return Ok(bound);
-        }
+    for address in template::listeners(conf) {
+        endpoints.push(Endpoint {
+            server: Server::Status,
+            address,
+            tls: None,
+        });
     }
-    Err(())
+    Ok(endpoints)
+}
+
+fn open_endpoint(endpoint: &Endpoint, inherited: &[BoundSocket]) -> Result<BoundSocket, String> {
+    let address = endpoint.address;
+    let socket = match inherited.iter().find(|old| old.address == address) {
+        Some(old) => Rc::clone(&old.socket),
+        None => Rc::new(bind(&address).map_err(|error| {
+            let errno = error.raw_os_error().unwrap_or_default();
+            format!(
+                "bind() to {address} failed ({errno}: {})",
+                os_message(&error)
+            )
+        })?),
+    };
+    Ok(BoundSocket {
+        server: endpoint.server,
+        address,
+        socket,
+        tls: endpoint.tls.clone(),
+    })
 }
 
 /// As in nginx, an IPv6 socket takes no IPv4, so that `0.0.0.0` and `[::]` can share a port.
@@ -135,7 +155,7 @@ fn bind(address: &SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// The operating system's text without Rust's addition.
-fn words(error: &std::io::Error) -> String {
+fn os_message(error: &std::io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error")
         .next()

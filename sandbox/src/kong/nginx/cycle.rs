@@ -1,4 +1,6 @@
-//! One configuration of the master, with the initialised Kong and the open sockets.
+//! A *cycle*, in nginx's terms: one loaded configuration, with its Lua VM and its open sockets.
+//!
+//! The master builds a cycle at its start and at each reload, and forks its workers from it.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use super::binds::BoundSocket;
 use crate::kong::conf::{Conf, Sources};
 use crate::kong::db::Data;
+use crate::kong::lua::paths::SearchPaths;
 use crate::kong::lua::{Engine, Host, Phase};
 use crate::kong::shm::{MAX_WORKERS, SharedMemory};
 use crate::kong::{prefix, template, version};
@@ -34,6 +37,13 @@ pub struct Cycle {
     pub shutdown_timeout: Option<Duration>,
 }
 
+/// Why the master builds a cycle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    Start,
+    Reload,
+}
+
 /// Why there is no new cycle.
 #[derive(Debug)]
 pub enum CycleError {
@@ -45,11 +55,11 @@ pub enum CycleError {
 
 /// Reads the configuration that the command line left in the prefix. The master's environment does not count.
 pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
-    if version::is_ancient() {
+    if version::is_before_0_9() {
         // The command line has put it into the master's environment.
         let path = std::env::var("KONG_CONF").unwrap_or_default();
         let text = Conf::read_file(path.as_ref())?;
-        return Conf::of_yaml(&text).map_err(|errors| errors.join("\n"));
+        return Conf::from_yaml(&text).map_err(|errors| errors.join("\n"));
     }
     let path = prefix::kong_env(prefix);
     let text = std::fs::read_to_string(&path)
@@ -63,57 +73,49 @@ pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
 }
 
 impl Cycle {
-    /// Initialises Kong. The `kong` dictionary is flushed first, so that even a failure leaves its mark.
+    /// Initialises Kong. As in Kong, the shared `kong` dictionary is flushed before the plugins
+    /// load, so even a failed reload erases it.
     pub fn init(
         prefix: &Path,
         conf: Conf,
         shared: SharedMemory,
         node_id: &str,
-        first: bool,
+        trigger: Trigger,
     ) -> Result<Self, CycleError> {
-        let search =
-            prefix::rendered_search(prefix).map_err(|error| CycleError::Conf(error.to_string()))?;
+        let search = prefix::read_search_paths(prefix)
+            .map_err(|error| CycleError::Conf(error.to_string()))?;
         if version::since(3, 0, 0) && !conf.has_database() && !template::has_lmdb(&conf) {
             return Err(CycleError::Lua("no LMDB environment defined".into()));
         }
         let workers = worker_count(&conf);
         let shutdown_timeout = conf
             .get("nginx_main_worker_shutdown_timeout")
-            .and_then(duration);
+            .and_then(parse_duration);
+
         let host = Rc::new(Host::new(
             conf.clone(),
             node_id.to_owned(),
             Phase::Init,
             None,
         ));
-        host.worker_id.set(first.then_some(0));
+        if trigger == Trigger::Start {
+            host.worker_id.set(Some(0));
+        }
         host.worker_count.set(workers);
         shared.flush();
         let engine = Engine::new(Rc::clone(&host), &search)
             .map_err(|error| CycleError::Lua(error.to_string()))?;
         engine.init_by_lua().map_err(CycleError::Lua)?;
         if !conf.listeners("stream_listen").is_empty() {
-            // The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
-            let host = Rc::new(Host::new(
-                conf.clone(),
-                node_id.to_owned(),
-                Phase::Init,
-                None,
-            ));
-            let stream =
-                Engine::new(host, &search).map_err(|error| CycleError::Lua(error.to_string()))?;
-            stream
-                .lua()
-                .load(STREAM)
-                .exec()
-                .map_err(|error| CycleError::Lua(error.to_string()))?;
-            stream.init_by_lua().map_err(CycleError::Lua)?;
+            init_stream_subsystem(&conf, node_id, &search).map_err(CycleError::Lua)?;
         }
+
         if let Some(data) = host.declared.take() {
             host.store
-                .write(|stored| replace(stored, data))
+                .write(|stored| replace_entities(stored, data))
                 .map_err(|error| CycleError::Lua(error.to_string()))?;
         }
+        // Without a database, each worker counts its own builds.
         if host.store.is_shared() {
             shared.count_router_build();
             shared.count_iterator_build();
@@ -131,7 +133,19 @@ impl Cycle {
     }
 }
 
-fn replace(stored: &mut Data, data: Data) -> std::io::Result<()> {
+/// The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
+fn init_stream_subsystem(conf: &Conf, node_id: &str, search: &SearchPaths) -> Result<(), String> {
+    let host = Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None);
+    let engine = Engine::new(Rc::new(host), search).map_err(|error| error.to_string())?;
+    engine
+        .lua()
+        .load(STREAM)
+        .exec()
+        .map_err(|error| error.to_string())?;
+    engine.init_by_lua()
+}
+
+fn replace_entities(stored: &mut Data, data: Data) -> std::io::Result<()> {
     stored.entities = data.entities;
     stored.hash = data.hash;
     Ok(())
@@ -145,22 +159,23 @@ fn write_token(path: &PathBuf, token: &str) -> std::io::Result<()> {
     std::fs::write(path, token)
 }
 
+/// The configured number of workers, or one for each core with `auto`.
 fn worker_count(conf: &Conf) -> usize {
-    let wanted = conf.text("nginx_main_worker_processes");
+    let setting = conf.text("nginx_main_worker_processes");
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    wanted
+    setting
         .parse()
         .unwrap_or_else(|_| cores())
         .clamp(1, MAX_WORKERS)
 }
 
 /// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.
-fn duration(text: &str) -> Option<Duration> {
-    let split = text
+fn parse_duration(text: &str) -> Option<Duration> {
+    let unit_start = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
-    let number: u64 = text[..split].parse().ok()?;
-    match &text[split..] {
+    let number: u64 = text[..unit_start].parse().ok()?;
+    match &text[unit_start..] {
         "ms" => Some(Duration::from_millis(number)),
         "" | "s" => Some(Duration::from_secs(number)),
         "m" => Some(Duration::from_secs(number * 60)),

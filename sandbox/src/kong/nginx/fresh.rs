@@ -1,4 +1,4 @@
-//! Accepted connections whose first request has not arrived yet.
+//! A listener that loses no accepted connection when its worker drains.
 //!
 //! A draining worker accepts no new connections, but still answers clients that connected a moment before. The HTTP
 //! library would close such a connection as idle, so the drain waits for its first byte.
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::tls::{Tls, Transport};
 
 /// How long to wait for the first byte of a connection.
-const FIRST_BYTE: Duration = Duration::from_secs(1);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the worker drains.
 #[derive(Debug)]
@@ -29,7 +29,8 @@ pub struct DrainingListener {
     tls: Option<Tls>,
     handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
     draining: watch::Receiver<bool>,
-    silent: watch::Sender<usize>,
+    /// The number of accepted connections that have not sent their first byte.
+    idle_count: watch::Sender<usize>,
 }
 
 impl DrainingListener {
@@ -39,18 +40,20 @@ impl DrainingListener {
             tls,
             handshakes: JoinSet::new(),
             draining,
-            silent: watch::Sender::new(0),
+            idle_count: watch::Sender::new(0),
         }
     }
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed out.
     pub fn closing(&self) -> impl Future<Output = ()> + use<> {
         let mut draining = self.draining.clone();
-        let mut silent = self.silent.subscribe();
+        let mut idle_count = self.idle_count.subscribe();
         async move {
             // A closed channel means that the worker is ending, which also calls for draining.
             let _ = draining.wait_for(|draining| *draining).await;
-            let _ = tokio::time::timeout(FIRST_BYTE, silent.wait_for(|count| *count == 0)).await;
+            let _ =
+                tokio::time::timeout(FIRST_BYTE_TIMEOUT, idle_count.wait_for(|count| *count == 0))
+                    .await;
         }
     }
 }
@@ -61,24 +64,25 @@ impl Listener for DrainingListener {
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
+            // `has_changed` fails once the sender is gone, which means that the worker is ending.
             let is_open = !*self.draining.borrow() && self.draining.has_changed().is_ok();
             // All arms are cancel-safe. Handshakes that have begun also finish during a drain.
             tokio::select! {
                 biased;
                 _ = self.draining.changed(), if is_open => {}
-                Some(ended) = self.handshakes.join_next() => {
-                    if let Ok(Ok(accepted)) = ended {
+                Some(handshake) = self.handshakes.join_next() => {
+                    if let Ok(Ok(accepted)) = handshake {
                         return accepted;
                     }
                 }
                 (stream, peer) = Listener::accept(&mut self.listener), if is_open => {
-                    let silence = Some(IdleGuard::begin(&self.silent));
+                    let idle_guard = Some(IdleGuard::begin(&self.idle_count));
                     let Some(tls) = self.tls.clone() else {
-                        return (Connection { stream: Box::new(stream), transport: Transport::Plain, silence }, peer);
+                        return (Connection { stream: Box::new(stream), transport: Transport::Plain, idle_guard }, peer);
                     };
                     self.handshakes.spawn(async move {
                         let (stream, transport) = tls.accept(stream).await?;
-                        Ok((Connection { stream, transport, silence }, peer))
+                        Ok((Connection { stream, transport, idle_guard }, peer))
                     });
                 }
                 else => std::future::pending().await,
@@ -105,16 +109,17 @@ impl Connected<IncomingStream<'_, DrainingListener>> for Peer {
 pub struct Connection {
     stream: Io,
     transport: Transport,
-    silence: Option<IdleGuard>,
+    /// Dropped at the first read.
+    idle_guard: Option<IdleGuard>,
 }
 
-/// Counts a connection as silent until it is dropped.
+/// Counts a connection as idle until the guard is dropped.
 struct IdleGuard(watch::Sender<usize>);
 
 impl IdleGuard {
-    fn begin(silent: &watch::Sender<usize>) -> Self {
-        silent.send_modify(|count| *count += 1);
-        Self(silent.clone())
+    fn begin(idle_count: &watch::Sender<usize>) -> Self {
+        idle_count.send_modify(|count| *count += 1);
+        Self(idle_count.clone())
     }
 }
 
@@ -132,7 +137,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if outcome.is_ready() {
-            self.silence = None;
+            self.idle_guard = None;
         }
         outcome
     }

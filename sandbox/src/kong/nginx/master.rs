@@ -1,4 +1,9 @@
-//! The main loop of the master: handles signals and manages workers.
+//! The main loop of the stand-in's nginx master: handles signals and manages workers.
+//!
+//! - HUP reloads: the master loads the configuration, forks a new *worker set*, and then lets the
+//!   older sets drain. If loading fails, the old workers stay.
+//! - QUIT stops after the open requests. TERM and INT stop at once.
+//! - CHLD reaps exited workers, and replaces those of the current set.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,23 +11,24 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{Cycle, CycleError, Worker, binds, cycle};
+use super::{Cycle, CycleError, Trigger, Worker, binds, cycle};
+use crate::kong::raw::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use crate::kong::shm::SharedMemory;
 use crate::kong::{log, prefix, raw, version};
 
 /// Old workers are told to drain this long after the new ones started.
-const HANDOVER: Duration = Duration::from_millis(100);
+const HANDOVER_DELAY: Duration = Duration::from_millis(100);
 /// How long the master sleeps when nothing is due.
-const IDLE: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Workers that are still alive this long after a fast stop are killed.
 const KILL_AFTER: Duration = Duration::from_secs(5);
 
 /// One worker as the master sees it.
 #[derive(Debug)]
 struct Child {
-    /// Its number within its generation.
+    /// Its number within its worker set.
     number: usize,
-    generation: u64,
+    worker_set: u64,
 }
 
 #[derive(Debug)]
@@ -32,16 +38,18 @@ struct Master<'a> {
     cycle: Cycle,
     shared: SharedMemory,
     node_id: &'a str,
-    generation: u64,
+    /// The number of the current worker set. It grows with each successful reload.
+    worker_set: u64,
     children: BTreeMap<i32, Child>,
-    /// When the workers of older generations are told to drain.
-    handover: Option<Instant>,
+    /// When the older worker sets are to start draining.
+    handover_at: Option<Instant>,
     /// Set by QUIT or TERM: nothing is respawned any more.
     stopping: Option<Stop>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Stop {
+    /// When the remaining workers get SIGKILL. `None` if they may finish their requests.
     kill_at: Option<Instant>,
 }
 
@@ -59,18 +67,18 @@ pub fn run(
         cycle,
         shared,
         node_id,
-        generation: 1,
+        worker_set: 1,
         children: BTreeMap::new(),
-        handover: None,
+        handover_at: None,
         stopping: None,
     };
     master.spawn_all();
     while !(master.stopping.is_some() && master.children.is_empty()) {
         let signal = raw::wait_signal(master.timeout());
         if let Some(signal) = signal {
-            master.on_signal(signal);
+            master.handle_signal(signal);
         }
-        master.on_time();
+        master.handle_deadlines();
     }
     // The file may be gone already if the prefix was cleaned up.
     let _ = std::fs::remove_file(prefix::pid_file(prefix));
@@ -78,16 +86,19 @@ pub fn run(
 }
 
 impl Master<'_> {
+    /// How long the master may wait for a signal before its next deadline.
     fn timeout(&self) -> Duration {
         let kill_at = self.stopping.and_then(|stop| stop.kill_at);
-        let next = [self.handover, kill_at].into_iter().flatten().min();
-        next.map_or(IDLE, |at| at.saturating_duration_since(Instant::now()))
+        let next = [self.handover_at, kill_at].into_iter().flatten().min();
+        next.map_or(IDLE_TIMEOUT, |at| {
+            at.saturating_duration_since(Instant::now())
+        })
     }
 
-    fn on_signal(&mut self, signal: raw::Signal) {
+    fn handle_signal(&mut self, signal: raw::Signal) {
         let sender = signal.sender;
         match signal.number {
-            1 => {
+            SIGHUP => {
                 log::write(
                     "notice",
                     &format!("signal 1 (SIGHUP) received from {sender}, reconfiguring"),
@@ -96,8 +107,8 @@ impl Master<'_> {
                     self.reconfigure();
                 }
             }
-            2 | 15 => {
-                let name = if signal.number == 2 {
+            SIGINT | SIGTERM => {
+                let name = if signal.number == SIGINT {
                     "SIGINT"
                 } else {
                     "SIGTERM"
@@ -112,18 +123,18 @@ impl Master<'_> {
                 self.stopping = Some(Stop {
                     kill_at: Some(Instant::now() + KILL_AFTER),
                 });
-                self.tell(Signal::TERM, |_| true);
+                self.signal_workers(Signal::TERM, |_| true);
             }
-            3 => {
+            SIGQUIT => {
                 log::write(
                     "notice",
                     &format!("signal 3 (SIGQUIT) received from {sender}, shutting down"),
                 );
                 self.stopping = Some(Stop { kill_at: None });
                 self.cycle.listeners.clear();
-                self.tell(Signal::QUIT, |_| true);
+                self.signal_workers(Signal::QUIT, |_| true);
             }
-            17 => {
+            SIGCHLD => {
                 log::write(
                     "notice",
                     &format!("signal 17 (SIGCHLD) received from {sender}"),
@@ -134,18 +145,18 @@ impl Master<'_> {
         }
     }
 
-    fn on_time(&mut self) {
+    fn handle_deadlines(&mut self) {
         let now = Instant::now();
-        if self.handover.is_some_and(|at| at <= now) {
-            self.handover = None;
-            let generation = self.generation;
-            self.tell(Signal::QUIT, |child| child.generation < generation);
+        if self.handover_at.is_some_and(|at| at <= now) {
+            self.handover_at = None;
+            let worker_set = self.worker_set;
+            self.signal_workers(Signal::QUIT, |child| child.worker_set < worker_set);
         }
         if let Some(Stop { kill_at: Some(at) }) = self.stopping
             && at <= now
         {
             self.stopping = Some(Stop { kill_at: None });
-            self.tell(Signal::KILL, |_| true);
+            self.signal_workers(Signal::KILL, |_| true);
         }
     }
 
@@ -164,15 +175,23 @@ impl Master<'_> {
             );
         }
         log::open_access(self.prefix, conf.text("proxy_access_log"));
-        let mut cycle = match Cycle::init(self.prefix, conf, self.shared, self.node_id, false) {
+
+        let new_cycle = Cycle::init(
+            self.prefix,
+            conf,
+            self.shared,
+            self.node_id,
+            Trigger::Reload,
+        );
+        let mut cycle = match new_cycle {
             Ok(cycle) => cycle,
             // Before 0.9, this error ended the master and orphaned its workers. Here they are stopped too.
-            Err(CycleError::Lua(error)) if version::is_ancient() => {
+            Err(CycleError::Lua(error)) if version::is_before_0_9() => {
                 log::write(
                     "error",
                     &format!("[lua] kong.lua:141: init(): Startup error: {error}"),
                 );
-                self.tell(Signal::TERM, |_| true);
+                self.signal_workers(Signal::TERM, |_| true);
                 std::process::exit(1);
             }
             Err(CycleError::Lua(error)) => {
@@ -180,19 +199,21 @@ impl Master<'_> {
             }
             Err(CycleError::Conf(error)) => return log::write("emerg", &error),
         };
-        let complain = |line: &str| {
+
+        let log_bind_error = |line: &str| {
             log::write("emerg", line);
             log::write("notice", "try again to bind() after 500ms");
         };
-        match binds::open(&cycle.conf, &self.cycle.listeners, complain) {
+        match binds::open(&cycle.conf, &self.cycle.listeners, log_bind_error) {
             Ok(listeners) => cycle.listeners = listeners,
             Err(()) => return log::write("emerg", "still could not bind()"),
         }
+
         self.cycle = cycle;
-        self.generation += 1;
+        self.worker_set += 1;
         log::write("notice", "start worker processes");
         self.spawn_all();
-        self.handover = Some(Instant::now() + HANDOVER);
+        self.handover_at = Some(Instant::now() + HANDOVER_DELAY);
     }
 
     fn spawn_all(&mut self) {
@@ -220,7 +241,7 @@ impl Master<'_> {
                     pid,
                     Child {
                         number,
-                        generation: self.generation,
+                        worker_set: self.worker_set,
                     },
                 );
             }
@@ -231,8 +252,8 @@ impl Master<'_> {
         }
     }
 
-    fn tell(&self, signal: Signal, which: impl Fn(&Child) -> bool) {
-        for (pid, _) in self.children.iter().filter(|(_, child)| which(child)) {
+    fn signal_workers(&self, signal: Signal, is_target: impl Fn(&Child) -> bool) {
+        for (pid, _) in self.children.iter().filter(|(_, child)| is_target(child)) {
             if let Some(pid) = Pid::from_raw(*pid) {
                 // A worker that is gone already is reaped next.
                 let _ = kill_process(pid, signal);
@@ -256,7 +277,7 @@ impl Master<'_> {
                 );
             }
             if let Some(child) = self.children.remove(&pid)
-                && child.generation == self.generation
+                && child.worker_set == self.worker_set
                 && self.stopping.is_none()
             {
                 self.spawn(child.number);

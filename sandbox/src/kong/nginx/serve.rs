@@ -1,4 +1,7 @@
-//! HTTP in front of a node: sockets on one side, the node's single Lua thread on the other.
+//! Serves HTTP on a worker's sockets.
+//!
+//! axum's handlers must be `Send`, but the [`Node`] with its Lua VM is not. So a handler only reads
+//! the request, and sends it as a [`Job`] to a local task that has the node.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -21,7 +24,7 @@ use crate::kong::{api, proxy};
 
 /// Largest request body the stand-in reads; it keeps bodies in memory.
 const MAX_BODY: usize = 64 << 20;
-const UNCERTIFIED: &str =
+const NO_CERTIFICATE_PAGE: &str =
     "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
 
 /// One request as a node handles it.
@@ -40,6 +43,12 @@ pub struct Incoming {
 }
 
 impl Incoming {
+    /// The `Host` header, with its port; empty if absent.
+    pub fn host(&self) -> &str {
+        let host = self.parts.headers.get(http::header::HOST);
+        host.and_then(|host| host.to_str().ok()).unwrap_or_default()
+    }
+
     /// The content type from the client; empty if absent.
     pub fn content_type(&self) -> &str {
         let kind = self.parts.headers.get(http::header::CONTENT_TYPE);
@@ -56,7 +65,13 @@ pub enum Reply {
     Abort,
 }
 
-type Job = (Server, Incoming, oneshot::Sender<Reply>);
+/// A request on its way to the node.
+#[derive(Debug)]
+struct Job {
+    server: Server,
+    incoming: Incoming,
+    reply: oneshot::Sender<Reply>,
+}
 
 #[derive(Debug, Clone)]
 struct ListenerContext {
@@ -83,52 +98,55 @@ pub fn start(
             local: bound.address,
             jobs: jobs.clone(),
         };
-        let app = Router::new().fallback(enter).with_state(context);
-        let entrance = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
-        let closing = entrance.closing();
+        let app = Router::new().fallback(handle_request).with_state(context);
+        let listener = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
+        let closing = listener.closing();
         servers.spawn(async move {
             let service = app.into_make_service_with_connect_info::<Peer>();
-            axum::serve(entrance, service)
+            axum::serve(listener, service)
                 .with_graceful_shutdown(closing)
                 .await
         });
     }
     drop(jobs);
+
     let node = Rc::clone(node);
     tokio::task::spawn_local(async move {
-        while let Some((server, incoming, reply)) = inbox.recv().await {
-            let node = Rc::clone(&node);
-            tokio::task::spawn_local(async move {
-                node.shared.begin_request();
-                let answer = match server {
-                    Server::Admin => Reply::Response(api::admin(&node, incoming).await),
-                    Server::Status => Reply::Response(api::status(&node, incoming)),
-                    Server::Proxy => proxy::handle(&node, incoming).await,
-                    Server::Cluster => Reply::Response(api::cluster(&node, &incoming)),
-                };
-                node.shared.end_request();
-                // The client may have gone.
-                let _ = reply.send(answer);
-            });
+        while let Some(job) = inbox.recv().await {
+            tokio::task::spawn_local(run_job(Rc::clone(&node), job));
         }
     });
     Ok(async move { while servers.join_next().await.is_some() {} })
 }
 
-async fn enter(
+async fn run_job(node: Rc<Node>, job: Job) {
+    node.shared.begin_request();
+    let answer = match job.server {
+        Server::Admin => Reply::Response(api::serve_admin(&node, job.incoming).await),
+        Server::Status => Reply::Response(api::serve_status(&node, job.incoming)),
+        Server::Proxy => proxy::handle(&node, job.incoming).await,
+        Server::Cluster => Reply::Response(api::serve_cluster(&node, &job.incoming)),
+    };
+    node.shared.end_request();
+    // The client may have gone.
+    let _ = job.reply.send(answer);
+}
+
+/// Reads a request, passes it to the node, and waits for the reply.
+async fn handle_request(
     State(context): State<ListenerContext>,
     ConnectInfo(Peer(peer, transport)): ConnectInfo<Peer>,
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
     let Ok(body) = axum::body::to_bytes(body, MAX_BODY).await else {
-        return plain(StatusCode::PAYLOAD_TOO_LARGE);
+        return empty_response(StatusCode::PAYLOAD_TOO_LARGE);
     };
     let scheme = match transport {
         Transport::Plain => "http",
         Transport::Tls => "https",
         Transport::Uncertified => {
-            return (StatusCode::BAD_REQUEST, Html(UNCERTIFIED)).into_response();
+            return (StatusCode::BAD_REQUEST, Html(NO_CERTIFICATE_PAGE)).into_response();
         }
     };
 
@@ -140,22 +158,23 @@ async fn enter(
         local: context.local,
         scheme,
     };
-    if context
-        .jobs
-        .send((context.server, incoming, reply))
-        .is_err()
-    {
-        return plain(StatusCode::INTERNAL_SERVER_ERROR);
+    let job = Job {
+        server: context.server,
+        incoming,
+        reply,
+    };
+    if context.jobs.send(job).is_err() {
+        return empty_response(StatusCode::INTERNAL_SERVER_ERROR);
     }
     match answer.await {
         Ok(Reply::Response(response)) => response,
         // Unwinding the connection's task is the one way to close it without an answer.
         Ok(Reply::Abort) => std::panic::resume_unwind(Box::new("connection closed")),
-        Err(_) => plain(StatusCode::INTERNAL_SERVER_ERROR),
+        Err(_) => empty_response(StatusCode::INTERNAL_SERVER_ERROR),
     }
 }
 
-fn plain(status: StatusCode) -> Response {
+fn empty_response(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response

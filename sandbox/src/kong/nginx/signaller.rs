@@ -15,12 +15,8 @@ pub fn send(prefix: &Path, signal: Signal) -> bool {
 /// Asks the master to reconfigure itself, with the line nginx leaves in the log.
 pub fn reload(conf: &Conf) -> bool {
     let prefix = conf.prefix();
-    if log::open(
-        &log::path(&prefix, conf.text("proxy_error_log")),
-        conf.text("log_level"),
-    )
-    .is_ok()
-    {
+    let log_path = log::path(&prefix, conf.text("proxy_error_log"));
+    if log::open(&log_path, conf.text("log_level")).is_ok() {
         log::write("notice", "signal process started");
     }
     send(&prefix, Signal::HUP)

@@ -1,4 +1,5 @@
-//! A worker's periodic duties: noticing writes and rebuilding router and plugins iterator.
+//! The timers with which a worker notices changed entities, and rebuilds its router and its plugins
+//! iterator.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,47 +9,50 @@ use tokio::time::sleep;
 
 use crate::kong::node::Node;
 
-/// How often a worker looks whether a sibling took in a declarative configuration; one atomic load each time.
-const SIBLING_CHECK: Duration = Duration::from_millis(250);
+/// How often a worker checks whether another one has received a declarative configuration. Kong
+/// announces that by an event; here each check costs one atomic load.
+const SIBLING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts both timers of Kong: the poll for cluster events and the rebuild.
+/// Limits for the intervals in `kong.conf`.
+const MIN_INTERVAL_SECS: f64 = 0.05;
+const MAX_INTERVAL_SECS: f64 = 86_400.0;
+
+/// Starts the timers. They run until the worker ends.
 pub fn start(node: &Rc<Node>) {
-    let seconds = |key: &str| {
-        Duration::from_secs_f64(node.engine.host().conf.number(key).clamp(0.05, 86_400.0))
-    };
-    if node.engine.host().store.is_shared() {
-        let poll = seconds("db_update_frequency");
-        let propagation = Duration::from_secs_f64(
-            node.engine
-                .host()
-                .conf
-                .number("db_update_propagation")
-                .max(0.0),
-        );
-        let polling = Rc::clone(node);
-        spawn_local(async move {
-            loop {
-                sleep(poll).await;
-                polling.poll_cluster_events(propagation).await;
-            }
-        });
-    }
-    // Without a database a new configuration comes from a sibling worker, which Kong announces by an event.
-    let shared = node.engine.host().store.is_shared();
-    let rebuild = if shared {
-        seconds("worker_state_update_frequency")
+    if node.store().is_shared() {
+        start_polling_database(node);
+        let interval = configured_interval(node, "worker_state_update_frequency");
+        repeat(node, interval, Node::rebuild_if_due);
     } else {
-        SIBLING_CHECK
-    };
-    let rebuilding = Rc::clone(node);
+        repeat(node, SIBLING_CHECK_INTERVAL, Node::adopt_if_due);
+    }
+}
+
+/// Polls for the writes of other nodes, which Kong calls cluster events.
+fn start_polling_database(node: &Rc<Node>) {
+    let interval = configured_interval(node, "db_update_frequency");
+    let propagation_secs = node.engine.host().conf.number("db_update_propagation");
+    let propagation = Duration::from_secs_f64(propagation_secs.max(0.0));
+    let node = Rc::clone(node);
     spawn_local(async move {
         loop {
-            sleep(rebuild).await;
-            if shared {
-                rebuilding.rebuild_if_due();
-            } else {
-                rebuilding.adopt_if_due();
-            }
+            sleep(interval).await;
+            node.poll_cluster_events(propagation).await;
         }
     });
+}
+
+fn repeat(node: &Rc<Node>, interval: Duration, action: fn(&Node)) {
+    let node = Rc::clone(node);
+    spawn_local(async move {
+        loop {
+            sleep(interval).await;
+            action(&node);
+        }
+    });
+}
+
+fn configured_interval(node: &Node, setting: &str) -> Duration {
+    let seconds = node.engine.host().conf.number(setting);
+    Duration::from_secs_f64(seconds.clamp(MIN_INTERVAL_SECS, MAX_INTERVAL_SECS))
 }

@@ -34,14 +34,16 @@ pub struct Tls {
 impl Tls {
     /// Reads the settings of `proxy`, `admin` or `status`. Of several certificates, the server shows the last.
     pub fn load(conf: &Conf, server: &str) -> Result<Self, Box<dyn Error>> {
+        // A directive of the server overrides that of the `http` block.
         let directive = |name: &str| {
-            let blocks = [server, "http"].map(|block| conf.get(&format!("nginx_{block}_{name}")));
-            blocks.into_iter().flatten().next().unwrap_or_default()
+            conf.get(&format!("nginx_{server}_{name}"))
+                .or_else(|| conf.get(&format!("nginx_http_{name}")))
+                .unwrap_or_default()
         };
         let provider = Arc::new(kctl_net::tls::provider());
 
         let verifies_clients = directive("ssl_verify_client") == "on";
-        let clients = if verifies_clients {
+        let client_verifier = if verifies_clients {
             let mut roots = RootCertStore::empty();
             for root in CertificateDer::pem_file_iter(
                 conf.prefix().join(directive("ssl_client_certificate")),
@@ -50,6 +52,7 @@ impl Tls {
             }
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+            // A client without a certificate is rejected later, with an HTTP error.
             verifier.allow_unauthenticated().build()?
         } else {
             WebPkiClientVerifier::no_client_auth()
@@ -65,7 +68,7 @@ impl Tls {
         };
         let config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[version])?
-            .with_client_cert_verifier(clients)
+            .with_client_cert_verifier(client_verifier)
             .with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
         Ok(Self {
             config: Arc::new(config),
@@ -73,19 +76,17 @@ impl Tls {
         })
     }
 
+    /// Performs the handshake with a client.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<(Io, Transport)> {
         let stream = TlsAcceptor::from(self.config.clone())
             .accept(stream)
             .await?;
-        let is_uncertified =
-            self.verifies_clients && stream.get_ref().1.peer_certificates().is_none();
-        Ok((
-            Box::new(stream),
-            if is_uncertified {
-                Transport::Uncertified
-            } else {
-                Transport::Tls
-            },
-        ))
+        let (_, session) = stream.get_ref();
+        let transport = if self.verifies_clients && session.peer_certificates().is_none() {
+            Transport::Uncertified
+        } else {
+            Transport::Tls
+        };
+        Ok((Box::new(stream), transport))
     }
 }

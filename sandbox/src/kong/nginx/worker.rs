@@ -1,4 +1,6 @@
-//! A worker: the master's fork that serves requests.
+//! An nginx worker: a fork of the master that runs Kong's `init_worker` phase and serves requests.
+//!
+//! QUIT makes it drain, which means to finish its open requests. TERM ends it at once.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,16 +15,19 @@ use crate::kong::node::Node;
 use crate::kong::shm::SharedMemory;
 use crate::kong::{hybrid, log, plugin_servers, raw};
 
+/// The exit code of a worker that cannot serve.
+const EXIT_FATAL: i32 = 2;
+
 /// What a fork needs to become a worker.
 #[derive(Debug)]
 pub struct Worker<'a> {
-    /// Number within the generation.
+    /// Its number among the workers of one reload, from 0.
     pub number: usize,
     /// The master's cycle at the moment of the fork.
     pub cycle: &'a Cycle,
     /// The node's shared memory.
     pub shared: SharedMemory,
-    /// The argv memory.
+    /// The process title, which `ps` shows.
     pub title: Option<&'a raw::Title>,
     /// Pid of the master.
     pub master: i32,
@@ -40,7 +45,7 @@ enum End {
 impl Worker<'_> {
     /// Serves until signalled; the result is the exit code.
     pub fn run(self) -> i32 {
-        self.retitle("nginx: worker process");
+        self.set_title("nginx: worker process");
         let host = self.cycle.engine.host();
         host.phase.set(Phase::Worker);
         host.worker_id.set(u64::try_from(self.number).ok());
@@ -51,7 +56,7 @@ impl Worker<'_> {
             Ok(runtime) => runtime,
             Err(error) => {
                 log::write("emerg", &format!("epoll_create() failed ({error})"));
-                return 2;
+                return EXIT_FATAL;
             }
         };
         let end = LocalSet::new().block_on(&runtime, self.serve());
@@ -63,12 +68,12 @@ impl Worker<'_> {
             }
             Err(error) => {
                 log::write("emerg", &format!("worker failed ({error})"));
-                2
+                EXIT_FATAL
             }
         }
     }
 
-    fn retitle(&self, title: &str) {
+    fn set_title(&self, title: &str) {
         if let Some(area) = self.title {
             area.set(title);
         }
@@ -87,6 +92,7 @@ impl Worker<'_> {
             signal(SignalKind::window_change())?,
         ];
         raw::unblock_signals();
+
         let node = Rc::new(Node::new(
             Rc::clone(&self.cycle.engine),
             self.shared,
@@ -95,12 +101,14 @@ impl Worker<'_> {
         ));
         node.start(self.number);
         super::timers::start(&node);
+        // The first worker runs the tasks that a node needs only once.
         if self.number == 0 && self.cycle.conf.text("role") != "control_plane" {
             plugin_servers::start(&self.cycle.conf);
         }
         if self.number == 0 && self.cycle.conf.text("role") == "data_plane" {
-            hybrid::follow(&node);
+            hybrid::follow_control_plane(&node);
         }
+
         let (drain, draining) = watch::channel(false);
         let servers = super::serve::start(&node, &self.cycle.listeners, &draining)?;
         tokio::pin!(servers);
@@ -111,7 +119,8 @@ impl Worker<'_> {
             _ = interrupt.recv() => return Ok(End::Stopped),
             _ = quit.recv() => {}
         }
-        self.retitle("nginx: worker process is shutting down");
+
+        self.set_title("nginx: worker process is shutting down");
         log::write("notice", "gracefully shutting down");
         node.engine.host().exiting.set(true);
         // The receivers live in `servers`; without any there is nothing to drain.

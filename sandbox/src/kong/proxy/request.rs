@@ -1,4 +1,7 @@
 //! The Lua table through which plugins read a request and change its answer.
+//!
+//! The prelude's `ngx` and PDK functions work on this table. The proxy fills it before a phase,
+//! and reads the plugins' changes from it afterwards.
 
 use std::rc::Rc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,8 +12,8 @@ use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use mlua::{Lua, LuaString, Table, Value as LuaValue};
 
-use super::Matched;
-use crate::kong::lua::host::request_tail;
+use super::RouteMatch;
+use crate::kong::lua::host::request_log_context;
 use crate::kong::lua::json;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
@@ -34,36 +37,32 @@ pub struct Overrides {
 }
 
 impl LuaRequest {
-    /// Makes the table for a request; `matched` is the route, for requests to the proxy.
+    /// Makes the table for a request; `route_match` is the route, for requests to the proxy.
     pub fn new(
         node: &Rc<Node>,
         request: &Incoming,
-        matched: Option<&Matched>,
+        route_match: Option<&RouteMatch>,
     ) -> mlua::Result<Self> {
         let lua = node.engine.lua().clone();
-        let raw = lua.create_table()?;
-        let host = request
-            .parts
-            .headers
-            .get(header::HOST)
-            .and_then(|host| host.to_str().ok())
-            .unwrap_or_default();
-        let started = SystemTime::now()
+        let fields = lua.create_table()?;
+        let host = request.host();
+        let start_time = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map(|since| since.as_secs_f64())
             .unwrap_or_default();
-        raw.set("method", request.parts.method.as_str())?;
-        raw.set("scheme", request.scheme)?;
-        raw.set("authority", host)?;
-        raw.set("host", host.rsplit_once(':').map_or(host, |(name, _)| name))?;
-        raw.set("port", request.local.port())?;
-        raw.set("path", request.parts.uri.path())?;
-        raw.set("query", request.parts.uri.query().unwrap_or_default())?;
-        raw.set("client_ip", request.peer.ip().to_string())?;
-        raw.set("client_port", request.peer.port())?;
-        raw.set("request_id", uuid::Uuid::new_v4().simple().to_string())?;
-        raw.set("start_time", (started * 1000.0).round() / 1000.0)?;
-        raw.set("body", lua.create_string(&request.body)?)?;
+        fields.set("method", request.parts.method.as_str())?;
+        fields.set("scheme", request.scheme)?;
+        fields.set("authority", host)?;
+        fields.set("host", host.rsplit_once(':').map_or(host, |(name, _)| name))?;
+        fields.set("port", request.local.port())?;
+        fields.set("path", request.parts.uri.path())?;
+        fields.set("query", request.parts.uri.query().unwrap_or_default())?;
+        fields.set("client_ip", request.peer.ip().to_string())?;
+        fields.set("client_port", request.peer.port())?;
+        fields.set("request_id", uuid::Uuid::new_v4().simple().to_string())?;
+        fields.set("start_time", (start_time * 1000.0).round() / 1000.0)?;
+        fields.set("body", lua.create_string(&request.body)?)?;
+
         let headers = lua.create_table()?;
         for name in request.parts.headers.keys() {
             let values: Vec<LuaString> = request
@@ -75,14 +74,15 @@ impl LuaRequest {
                 .collect::<mlua::Result<_>>()?;
             headers.set(name.as_str(), values)?;
         }
-        raw.set("headers", headers)?;
-        if let Some(matched) = matched {
-            raw.set("route", json::to_lua(&lua, &matched.route)?)?;
-            if !matched.service.is_null() {
-                raw.set("service", json::to_lua(&lua, &matched.service)?)?;
+        fields.set("headers", headers)?;
+
+        if let Some(route_match) = route_match {
+            fields.set("route", json::to_lua(&lua, &route_match.route)?)?;
+            if !route_match.service.is_null() {
+                fields.set("service", json::to_lua(&lua, &route_match.service)?)?;
             }
         }
-        let table = node.engine.call("new_request", raw)?;
+        let table = node.engine.call("new_request", fields)?;
         Ok(Self { lua, table })
     }
 
@@ -97,17 +97,17 @@ impl LuaRequest {
     }
 
     /// Whether a plugin has answered already.
-    pub fn exited(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         self.table.get("exited").unwrap_or_default()
     }
 
     /// What nginx appends to a log line about the request.
-    pub fn tail(&self) -> String {
-        request_tail(&self.table)
+    pub fn log_context(&self) -> String {
+        request_log_context(&self.table)
     }
 
     /// The answer a plugin gave, or `None` when it threw instead.
-    pub fn own_response(&self) -> Option<Response> {
+    pub fn plugin_response(&self) -> Option<Response> {
         if self.table.get::<bool>("internal_error").unwrap_or_default() {
             return None;
         }
@@ -151,18 +151,18 @@ impl LuaRequest {
     }
 
     /// Marks the answer as Kong's own, because no upstream answered.
-    pub fn fail(&self) {
-        // Only the counters use this.
+    pub fn mark_upstream_failure(&self) {
+        // Only the metrics read this flag, so a failure to set it is harmless.
         let _ = self.table.set("failed", true);
     }
 
-    /// How the plugin `prometheus` counted the answer, if it did.
-    pub fn counted(&self) -> Option<String> {
+    /// The labels under which the plugin `prometheus` counts the response, if it does.
+    pub fn metric_labels(&self) -> Option<String> {
         self.table.get("counted").ok().flatten()
     }
 
-    /// Takes over status and headers of a response, for the later phases to read and change.
-    pub fn absorb(&self, response: &Response) {
+    /// Copies the status and headers of a response into the table, for the later phases.
+    pub fn store_response(&self, response: &Response) {
         let fill = || -> mlua::Result<()> {
             self.table.set("status", response.status().as_u16())?;
             self.table

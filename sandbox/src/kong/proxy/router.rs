@@ -1,6 +1,7 @@
 //! Finds the route of a request by host, path and method.
 
-use http::header::HOST;
+use std::cmp::Reverse;
+
 use regex::Regex;
 use serde_json::Value;
 
@@ -30,13 +31,13 @@ enum Pattern {
 
 /// What a request matched.
 #[derive(Debug, Clone)]
-pub struct Match {
+pub struct RouteMatch {
     /// The route entity.
     pub route: Value,
     /// The service entity; null for a route without one.
     pub service: Value,
     /// The part of the path that the route's own path matched.
-    pub matched: String,
+    pub path_prefix: String,
 }
 
 impl Router {
@@ -44,55 +45,16 @@ impl Router {
     pub fn build(data: &Data) -> Self {
         let mut routes: Vec<Route> = data
             .all("routes")
-            .map(|route| {
-                let service = route["service"]["id"]
-                    .as_str()
-                    .and_then(|id| data.find("services", id));
-                Route {
-                    route: route.clone(),
-                    service: service.cloned().unwrap_or_default(),
-                    hosts: strings(&route["hosts"]),
-                    paths: strings(&route["paths"])
-                        .into_iter()
-                        .filter_map(Pattern::new)
-                        .collect(),
-                    methods: strings(&route["methods"]),
-                }
-            })
+            .map(|route| Route::new(route, data))
             .filter(|route| route.service.is_null() || route.service["enabled"] != false)
             .collect();
-        // More criteria first, then longer paths, then the older route.
-        routes.sort_by_key(|route| {
-            let criteria = [
-                !route.hosts.is_empty(),
-                !route.paths.is_empty(),
-                !route.methods.is_empty(),
-            ]
-            .map(usize::from);
-            let longest = route
-                .paths
-                .iter()
-                .map(Pattern::weight)
-                .max()
-                .unwrap_or_default();
-            let created = route.route["created_at"].as_i64().unwrap_or_default();
-            (
-                std::cmp::Reverse(criteria.iter().sum::<usize>()),
-                std::cmp::Reverse(longest),
-                created,
-            )
-        });
+        routes.sort_by_key(Route::precedence);
         Self { routes }
     }
 
     /// The first route that fits.
-    pub fn find(&self, request: &Incoming) -> Option<Match> {
-        let host = request
-            .parts
-            .headers
-            .get(HOST)
-            .and_then(|host| host.to_str().ok())
-            .unwrap_or_default();
+    pub fn find(&self, request: &Incoming) -> Option<RouteMatch> {
+        let host = request.host();
         let host = host
             .rsplit_once(':')
             .map_or(host, |(name, _)| name)
@@ -100,32 +62,67 @@ impl Router {
         let path = request.parts.uri.path();
         let method = request.parts.method.as_str();
         self.routes.iter().find_map(|route| {
-            let fits = (route.hosts.is_empty()
-                || route.hosts.iter().any(|pattern| host_fits(pattern, &host)))
-                && (route.methods.is_empty()
-                    || route.methods.iter().any(|wanted| wanted == method));
-            if !fits {
+            if !route.accepts_host(&host) || !route.accepts_method(method) {
                 return None;
             }
-            let matched = if route.paths.is_empty() {
-                String::new()
-            } else {
-                route
-                    .paths
-                    .iter()
-                    .filter_map(|pattern| pattern.matched(path))
-                    .max_by_key(String::len)?
-            };
-            Some(Match {
+            let path_prefix = route.match_path(path)?;
+            Some(RouteMatch {
                 route: route.route.clone(),
                 service: route.service.clone(),
-                matched,
+                path_prefix,
             })
         })
     }
 }
 
+impl Route {
+    fn new(route: &Value, data: &Data) -> Self {
+        let service_id = route["service"]["id"].as_str();
+        let service = service_id.and_then(|id| data.find("services", id));
+        Self {
+            route: route.clone(),
+            service: service.cloned().unwrap_or_default(),
+            hosts: strings(&route["hosts"]),
+            paths: strings(&route["paths"])
+                .into_iter()
+                .filter_map(Pattern::new)
+                .collect(),
+            methods: strings(&route["methods"]),
+        }
+    }
+
+    /// The sort key: more criteria come first, then longer paths, then the older route.
+    fn precedence(&self) -> impl Ord + use<> {
+        let criteria = usize::from(!self.hosts.is_empty())
+            + usize::from(!self.paths.is_empty())
+            + usize::from(!self.methods.is_empty());
+        let longest_path = self.paths.iter().map(Pattern::weight).max().unwrap_or(0);
+        let created_at = self.route["created_at"].as_i64().unwrap_or_default();
+        (Reverse(criteria), Reverse(longest_path), created_at)
+    }
+
+    fn accepts_host(&self, host: &str) -> bool {
+        self.hosts.is_empty() || self.hosts.iter().any(|pattern| host_matches(pattern, host))
+    }
+
+    fn accepts_method(&self, method: &str) -> bool {
+        self.methods.is_empty() || self.methods.iter().any(|allowed| allowed == method)
+    }
+
+    /// The longest start of `path` that the route matches. A route without paths matches any.
+    fn match_path(&self, path: &str) -> Option<String> {
+        if self.paths.is_empty() {
+            return Some(String::new());
+        }
+        self.paths
+            .iter()
+            .filter_map(|pattern| pattern.match_start(path))
+            .max_by_key(String::len)
+    }
+}
+
 impl Pattern {
+    /// Parses a route's path. A leading `~` marks a regular expression.
     fn new(path: String) -> Option<Self> {
         match path.strip_prefix('~') {
             Some(regex) => Regex::new(&format!("^(?:{regex})")).ok().map(Self::Regex),
@@ -133,6 +130,7 @@ impl Pattern {
         }
     }
 
+    /// Ranks patterns: a regular expression beats every prefix.
     fn weight(&self) -> usize {
         match self {
             Self::Prefix(prefix) => prefix.len(),
@@ -140,7 +138,7 @@ impl Pattern {
         }
     }
 
-    fn matched(&self, path: &str) -> Option<String> {
+    fn match_start(&self, path: &str) -> Option<String> {
         match self {
             Self::Prefix(prefix) => path.starts_with(prefix.as_str()).then(|| prefix.clone()),
             Self::Regex(regex) => regex.find(path).map(|found| found.as_str().to_owned()),
@@ -158,7 +156,7 @@ fn strings(value: &Value) -> Vec<String> {
         .collect()
 }
 
-fn host_fits(pattern: &str, host: &str) -> bool {
+fn host_matches(pattern: &str, host: &str) -> bool {
     if let Some(suffix) = pattern.strip_prefix('*') {
         return host.ends_with(suffix);
     }

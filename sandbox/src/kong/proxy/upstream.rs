@@ -1,4 +1,4 @@
-//! Forwards a request to its service.
+//! Forwards a request to its service, with the changes that plugins made and Kong's headers.
 
 use std::cell::OnceCell;
 use std::time::Duration;
@@ -9,13 +9,17 @@ use futures_util::StreamExt;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
-use super::{LuaRequest, Matched};
+use super::{LuaRequest, RouteMatch};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
 /// A service with this host is answered by the stand-in itself, after the seconds that the query's `delay` asks for
 /// (`forever` streams without end), so that a long request needs no upstream of its own.
 const DELAY_HOST: &str = "standin-delay";
+const MAX_DELAY_SECS: f64 = 3600.0;
+
+/// Kong's default for each timeout of a service.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
 /// Headers that belong to one connection.
 const HOP_BY_HOP: [&str; 7] = [
@@ -36,32 +40,32 @@ pub struct UpstreamError {
     /// Kong's message.
     pub message: &'static str,
     /// What nginx writes to its error log.
-    pub logged: Option<&'static str>,
+    pub log_message: Option<&'static str>,
 }
 
-const INVALID: UpstreamError = UpstreamError {
+const INVALID_RESPONSE: UpstreamError = UpstreamError {
     status: 502,
     message: "An invalid response was received from the upstream server",
-    logged: Some(
+    log_message: Some(
         "upstream prematurely closed connection while reading response header from upstream",
     ),
 };
 const TIMED_OUT: UpstreamError = UpstreamError {
     status: 504,
     message: "The upstream server is timing out",
-    logged: Some(
+    log_message: Some(
         "upstream timed out (110: Connection timed out) while reading response header from upstream",
     ),
 };
 const UNRESOLVED: UpstreamError = UpstreamError {
     status: 503,
     message: "name resolution failed",
-    logged: Some("DNS resolution failed: dns server error: 3 name error"),
+    log_message: Some("DNS resolution failed: dns server error: 3 name error"),
 };
 const NO_SERVICE: UpstreamError = UpstreamError {
     status: 503,
     message: "no Service found with those values",
-    logged: None,
+    log_message: None,
 };
 
 /// Two upgraded connections that are to be joined once the client has its answer.
@@ -104,37 +108,38 @@ fn client() -> reqwest::Client {
 
 /// Sends the request and returns the upstream's response with a streaming body.
 pub async fn send(
-    _node: &Node,
-    mut incoming: Incoming,
-    matched: &Matched,
+    incoming: Incoming,
+    route_match: &RouteMatch,
     request: &LuaRequest,
 ) -> Result<(Response, Option<Tunnel>), UpstreamError> {
-    let service = &matched.service;
+    let service = &route_match.service;
     if service.is_null() {
         return Err(NO_SERVICE);
     }
+
     let mut overrides = request.overrides();
-    let value =
+    let override_or =
         |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
-    let host = value(
+    let host = override_or(
         "host",
         service["host"].as_str().unwrap_or_default().to_owned(),
     );
-    let port = value("port", service["port"].as_u64().unwrap_or(80).to_string());
-    let query = value(
+    let port = override_or("port", service["port"].as_u64().unwrap_or(80).to_string());
+    let query = override_or(
         "query",
         incoming.parts.uri.query().unwrap_or_default().to_owned(),
     );
     if host == DELAY_HOST {
-        return Ok((delayed(&query).await, None));
+        return Ok((respond_after_delay(&query).await, None));
     }
-    let path = value("path", upstream_path(&incoming, matched));
+
+    let path = override_or("path", upstream_path(&incoming, route_match));
     let mut url = format!("http://{host}:{port}{path}");
     if !query.is_empty() {
         url.push('?');
         url.push_str(&query);
     }
-    let method = value("method", incoming.parts.method.to_string());
+    let method = override_or("method", incoming.parts.method.to_string());
     let method = Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET);
     let upgrade = incoming.parts.headers.get(header::UPGRADE).cloned();
     let body = overrides
@@ -143,29 +148,40 @@ pub async fn send(
         .map_or(incoming.body.clone(), |body| Bytes::from(body.clone()));
     let headers = upstream_headers(
         &incoming,
-        matched,
+        route_match,
         request,
         &mut overrides,
         &host,
         &port,
         upgrade.as_ref(),
     );
-    let timeout = Duration::from_millis(service["connect_timeout"].as_u64().unwrap_or(60_000));
+
+    let timeout =
+        service_timeout(service, "connect_timeout").max(service_timeout(service, "read_timeout"));
     let sending = client()
         .request(method, &url)
         .headers(headers)
         .body(body)
         .send();
-    let answer = tokio::time::timeout(timeout.max(read_timeout(service)), sending)
+    let answer = tokio::time::timeout(timeout, sending)
         .await
         .map_err(|_| TIMED_OUT)?;
     let answer = answer.map_err(|error| {
-        if is_unresolved(&error) {
+        if is_dns_failure(&error) {
             UNRESOLVED
         } else {
-            INVALID
+            INVALID_RESPONSE
         }
     })?;
+    relay_response(answer, incoming, request).await
+}
+
+/// Turns the upstream's answer into the client's response. A protocol upgrade also yields a tunnel.
+async fn relay_response(
+    answer: reqwest::Response,
+    mut incoming: Incoming,
+    request: &LuaRequest,
+) -> Result<(Response, Option<Tunnel>), UpstreamError> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = answer.status();
     for (name, value) in answer.headers() {
@@ -182,29 +198,31 @@ pub async fn send(
     if let Ok(id) = HeaderValue::from_str(&request.id()) {
         response.headers_mut().insert("x-kong-request-id", id);
     }
+
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         for name in [header::UPGRADE, header::CONNECTION] {
             if let Some(value) = answer.headers().get(&name) {
                 response.headers_mut().insert(name, value.clone());
             }
         }
-        let upstream = answer.upgrade().await.map_err(|_| INVALID)?;
+        let upstream = answer.upgrade().await.map_err(|_| INVALID_RESPONSE)?;
         let client = incoming
             .parts
             .extensions
             .remove::<hyper::upgrade::OnUpgrade>()
-            .ok_or(INVALID)?;
+            .ok_or(INVALID_RESPONSE)?;
         return Ok((response, Some(Tunnel { client, upstream })));
     }
     *response.body_mut() = Body::from_stream(answer.bytes_stream());
     Ok((response, None))
 }
 
-fn read_timeout(service: &serde_json::Value) -> Duration {
-    Duration::from_millis(service["read_timeout"].as_u64().unwrap_or(60_000))
+fn service_timeout(service: &serde_json::Value, field: &str) -> Duration {
+    Duration::from_millis(service[field].as_u64().unwrap_or(DEFAULT_TIMEOUT_MS))
 }
 
-fn is_unresolved(error: &reqwest::Error) -> bool {
+/// Whether the lookup of the host's name failed, which only the text of a cause reveals.
+fn is_dns_failure(error: &reqwest::Error) -> bool {
     let mut source: Option<&dyn std::error::Error> = Some(error);
     while let Some(cause) = source {
         if cause.to_string().contains("dns error") || cause.to_string().contains("failed to lookup")
@@ -217,15 +235,16 @@ fn is_unresolved(error: &reqwest::Error) -> bool {
 }
 
 /// The service's path, then what the route did not strip.
-fn upstream_path(incoming: &Incoming, matched: &Matched) -> String {
+fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     let path = incoming.parts.uri.path();
-    let strip = matched.route["strip_path"] != false;
+    let strip = route_match.route["strip_path"] != false;
     let rest = if strip {
-        path.strip_prefix(matched.matched.as_str()).unwrap_or(path)
+        path.strip_prefix(route_match.path_prefix.as_str())
+            .unwrap_or(path)
     } else {
         path
     };
-    let base = matched.service["path"].as_str().unwrap_or("/");
+    let base = route_match.service["path"].as_str().unwrap_or("/");
     let joined = format!(
         "{}/{}",
         base.trim_end_matches('/'),
@@ -240,7 +259,7 @@ fn upstream_path(incoming: &Incoming, matched: &Matched) -> String {
 
 fn upstream_headers(
     incoming: &Incoming,
-    matched: &Matched,
+    route_match: &RouteMatch,
     request: &LuaRequest,
     overrides: &mut super::request::Overrides,
     host: &str,
@@ -253,6 +272,7 @@ fn upstream_headers(
     }
     let authority = headers.remove(header::HOST);
     headers.remove(header::CONTENT_LENGTH);
+
     let forwarded = [
         ("x-forwarded-for", incoming.peer.ip().to_string()),
         ("x-real-ip", incoming.peer.ip().to_string()),
@@ -274,12 +294,13 @@ fn upstream_headers(
             headers.insert(HeaderName::from_static(name), value);
         }
     }
+
     let target = if port == "80" {
         host.to_owned()
     } else {
         format!("{host}:{port}")
     };
-    let authority = if matched.route["preserve_host"] == true {
+    let authority = if route_match.route["preserve_host"] == true {
         authority
     } else {
         None
@@ -293,6 +314,8 @@ fn upstream_headers(
     } else {
         headers.insert(header::CONNECTION, HeaderValue::from_static("keep-alive"));
     }
+
+    // The plugins' changes come last, so that they win.
     for name in &overrides.cleared {
         headers.remove(name.as_str());
     }
@@ -305,7 +328,8 @@ fn upstream_headers(
     headers
 }
 
-async fn delayed(query: &str) -> Response {
+/// Answers a request to [`DELAY_HOST`].
+async fn respond_after_delay(query: &str) -> Response {
     let delay = query
         .split('&')
         .find_map(|pair| pair.strip_prefix("delay="))
@@ -321,7 +345,10 @@ async fn delayed(query: &str) -> Response {
         let first = futures_util::stream::once(async { Ok(Bytes::from_static(b".")) });
         Body::from_stream(first.chain(ticks))
     } else {
-        let seconds = delay.parse::<f64>().unwrap_or_default().clamp(0.0, 3600.0);
+        let seconds = delay
+            .parse::<f64>()
+            .unwrap_or_default()
+            .clamp(0.0, MAX_DELAY_SECS);
         tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
         Body::from("slow done")
     };

@@ -1,4 +1,7 @@
-//! One entity of a declarative configuration, with its references as they are written.
+//! One entity of a declarative configuration, from its text in the file to its validated form.
+//!
+//! An entity refers to others in two ways: by a field (`service: billing`), or by being nested in
+//! its *parent* (a route in the `routes` of a service).
 
 use serde_json::{Map, Value, json};
 
@@ -8,11 +11,11 @@ use crate::kong::db::name_field;
 /// Fields that refer to another entity.
 pub const REFERENCES: [&str; 3] = ["service", "route", "consumer"];
 
-/// An id that fits where Kong only looks at the form of a reference.
-const ANY: &str = "00000000-0000-4000-8000-000000000000";
+/// Stands for a referenced id in the first validation, which checks only the form of a reference.
+const PLACEHOLDER_ID: &str = "00000000-0000-4000-8000-000000000000";
 
 /// The lists that an entity can contain.
-pub fn nested(kind: &str) -> &'static [&'static str] {
+pub fn nested_kinds(kind: &str) -> &'static [&'static str] {
     match kind {
         "services" => &["routes", "plugins"],
         "routes" => &["plugins"],
@@ -21,16 +24,17 @@ pub fn nested(kind: &str) -> &'static [&'static str] {
     }
 }
 
-/// Lists and positions that lead to an entity.
+/// Where an entity is in the file: `[("services", 0), ("routes", 2)]` is the third route of the
+/// first service.
 pub type Path = Vec<(&'static str, usize)>;
 
 /// A reference to another entity.
 #[derive(Debug)]
 pub struct Reference {
     pub field: &'static str,
-    /// A name, an id, or an object.
-    pub given: Value,
-    /// The id of the entity, if there is one.
+    /// The reference as the file has it: a name, an id, or an object.
+    pub raw: Value,
+    /// The id of the referenced entity, if the file has that entity.
     pub id: Option<String>,
 }
 
@@ -41,16 +45,16 @@ pub struct Entry {
     /// The field that refers to the entity around this one, and that entity's id.
     pub parent: Option<(&'static str, String)>,
     pub references: Vec<Reference>,
-    /// Whether Kong has lost the entity, because its shorthand fields have errors.
-    pub is_lost: bool,
-    /// All other fields. A reference that is null stays here.
+    /// Whether Kong silently drops this nested entity, because its shorthand fields have errors.
+    pub is_dropped: bool,
+    /// The fields without references and nested lists. A reference that is null stays here.
     fields: Map<String, Value>,
     /// The complete entity; null until it is validated.
     pub entity: Value,
 }
 
 impl Entry {
-    /// Reads an entity. Also returns the lists in it.
+    /// Reads an entity. Also returns its lists of nested entities, each with their kind.
     pub fn new(
         kind: &'static str,
         path: Path,
@@ -58,40 +62,40 @@ impl Entry {
         parent: Option<(&'static str, String)>,
     ) -> (Self, Vec<(&'static str, Value)>) {
         let mut fields = item.as_object().cloned().unwrap_or_default();
-        let lists = nested(kind)
+        let lists = nested_kinds(kind)
             .iter()
             .filter_map(|name| fields.remove(*name).map(|list| (*name, list)));
         let lists = lists.collect();
         fields.remove("_comment");
         fields.remove("_ignore");
         if !fields.contains_key("id") {
-            let around = parent.as_ref().map(|(field, id)| (*field, id.as_str()));
-            let id = ids::id_of(kind, &fields, around);
+            let parent = parent.as_ref().map(|(field, id)| (*field, id.as_str()));
+            let id = ids::id_of(kind, &fields, parent);
             fields.insert("id".to_owned(), json!(id));
         }
+
         let mut references = Vec::new();
         for field in REFERENCES {
-            if fields.get(field).is_some_and(|given| !given.is_null()) {
-                let given = fields.remove(field).unwrap_or_default();
+            if fields.get(field).is_some_and(|raw| !raw.is_null()) {
+                let raw = fields.remove(field).unwrap_or_default();
                 references.push(Reference {
                     field,
-                    given,
+                    raw,
                     id: None,
                 });
             }
         }
-        (
-            Self {
-                kind,
-                path,
-                parent,
-                references,
-                is_lost: false,
-                fields,
-                entity: Value::Null,
-            },
-            lists,
-        )
+
+        let entry = Self {
+            kind,
+            path,
+            parent,
+            references,
+            is_dropped: false,
+            fields,
+            entity: Value::Null,
+        };
+        (entry, lists)
     }
 
     pub fn id(&self) -> &str {
@@ -104,14 +108,14 @@ impl Entry {
         Some((field, self.fields.get(field)?.as_str()?))
     }
 
-    /// The entity as Kong validates it first: without its parent, and without a look at what references refer to.
-    pub fn alone(&self) -> Value {
+    /// The entity as Kong validates it first: without its parent, and with unresolved references.
+    pub fn unresolved_form(&self) -> Value {
         let mut fields = self.fields.clone();
-        for Reference { field, given, .. } in &self.references {
-            let value = if given.is_string() {
-                json!({"id": ANY})
+        for Reference { field, raw, .. } in &self.references {
+            let value = if raw.is_string() {
+                json!({"id": PLACEHOLDER_ID})
             } else {
-                given.clone()
+                raw.clone()
             };
             fields.insert((*field).to_owned(), value);
         }
@@ -119,15 +123,15 @@ impl Entry {
     }
 
     /// The entity as Kong validates it again after an error: with its parent and with resolved references.
-    pub fn connected(&self) -> Value {
+    pub fn resolved_form(&self) -> Value {
         let mut fields = self.fields.clone();
         if let Some((field, id)) = &self.parent {
             fields.entry(*field).or_insert_with(|| json!({"id": id}));
         }
-        for Reference { field, given, id } in &self.references {
+        for Reference { field, raw, id } in &self.references {
             let value = id
                 .as_ref()
-                .map_or_else(|| given.clone(), |id| json!({"id": id}));
+                .map_or_else(|| raw.clone(), |id| json!({"id": id}));
             fields.insert((*field).to_owned(), value);
         }
         Value::Object(fields)
@@ -135,12 +139,12 @@ impl Entry {
 
     /// Keeps the validated entity, with its final references.
     pub fn accept(&mut self, mut entity: Value) {
-        let parent = self.parent.iter().map(|(field, id)| (*field, id));
-        let found = self
-            .references
-            .iter()
-            .filter_map(|found| Some((found.field, found.id.as_ref()?)));
-        for (field, id) in found.chain(parent) {
+        for reference in &self.references {
+            if let Some(id) = &reference.id {
+                entity[reference.field] = json!({"id": id});
+            }
+        }
+        if let Some((field, id)) = &self.parent {
             entity[field] = json!({"id": id});
         }
         self.entity = entity;

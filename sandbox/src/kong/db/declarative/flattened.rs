@@ -1,143 +1,159 @@
-//! Errors of a declarative configuration as one list: each bad entity with its errors, also if it is nested.
+//! Builds the `flattened_errors` that `POST /config?flatten_errors=1` returns.
+//!
+//! Validation errors are nested like the file. This turns them into one list, with a row for each
+//! invalid entity: its type, name, id, content and errors. The loops run backwards to produce
+//! Kong's order.
 
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::entry::{REFERENCES, nested};
+use super::entry::{REFERENCES, nested_kinds};
 
-/// Takes the errors of entities out of `errors`. What does not belong to an entity stays.
-pub fn take(given: &mut Value, errors: &mut Value) -> Value {
-    let mut found = Vec::new();
+/// The key under which a schema reports errors of the whole entity.
+const ENTITY_ERRORS: &str = "@entity";
+
+/// Moves the errors of entities out of `errors` into rows. Other errors stay.
+pub fn take(document: &mut Value, errors: &mut Value) -> Value {
+    let mut rows = Vec::new();
     let Value::Object(fields) = errors else {
         return json!({});
     };
     let mut kinds: Vec<String> = fields.keys().cloned().collect();
     kinds.sort();
     for kind in kinds.iter().rev() {
-        if !given[kind].is_array() || !(fields[kind].is_array() || fields[kind].is_object()) {
+        let has_entity_errors = fields[kind].is_array() || fields[kind].is_object();
+        if !document[kind].is_array() || !has_entity_errors {
             continue;
         }
         let list = fields.remove(kind).unwrap_or_default();
         // Errors by name instead of position get lost, as in Kong.
         if let Value::Array(list) = list {
             for (at, error) in list.into_iter().enumerate().rev() {
-                add(kind, &mut given[kind][at], error, &mut found);
+                add_entity(kind, &mut document[kind][at], error, &mut rows);
             }
         }
     }
     // Kong has no type for an empty list here.
-    if found.is_empty() {
+    if rows.is_empty() {
         json!({})
     } else {
-        Value::Array(found)
+        Value::Array(rows)
     }
 }
 
-/// Adds an entity with its errors, after those of the entities that it contains.
-fn add(kind: &str, entity: &mut Value, error: Value, found: &mut Vec<Value>) {
+/// Adds the row of an entity, after the rows of the entities that it contains.
+fn add_entity(kind: &str, entity: &mut Value, error: Value, rows: &mut Vec<Value>) {
     let mut error = match error {
         Value::Object(fields) => fields,
-        Value::String(text) => Map::from_iter([("@entity".to_owned(), json!(text))]),
+        Value::String(text) => Map::from_iter([(ENTITY_ERRORS.to_owned(), json!(text))]),
         _ => return,
     };
     let Some(fields) = entity.as_object_mut() else {
         return;
     };
-    let id = fields
-        .get("id")
-        .filter(|id| id.as_str().is_some_and(is_id))
-        .cloned();
-    let field = kind.strip_suffix('s').unwrap_or(kind);
-    // An entity that is written out in a reference has its own errors.
+    add_inline_references(fields, &mut error, rows);
+    add_nested_entities(kind, fields, &mut error, rows);
+    if !error.is_empty() {
+        rows.push(build_row(kind, entity.take(), error));
+    }
+}
+
+/// Adds the rows of entities that are written out in a reference, and leaves only their ids there.
+fn add_inline_references(
+    fields: &mut Map<String, Value>,
+    error: &mut Map<String, Value>,
+    rows: &mut Vec<Value>,
+) {
     for name in REFERENCES {
         let Some(reference @ Value::Object(_)) = fields.get_mut(name) else {
             continue;
         };
         let mut target = reference.take();
-        if target["id"].as_str().is_some_and(is_id) {
+        if is_id(&target["id"]) {
             *reference = json!({"id": target["id"]});
         } else {
             fields.remove(name);
         }
-        add(
+        add_entity(
             &format!("{name}s"),
             &mut target,
             error.remove(name).unwrap_or_default(),
-            found,
+            rows,
         );
     }
-    for list in nested(kind) {
-        let (Some(Value::Array(mut items)), errors) = (fields.remove(*list), error.remove(*list))
-        else {
-            continue;
-        };
-        for (at, error) in errors
-            .as_ref()
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .enumerate()
-        {
-            if let (Some(Value::Object(item)), Some(id)) = (items.get_mut(at), &id)
-                && !item.contains_key(field)
-            {
-                item.insert(field.to_owned(), json!({"id": id}));
-            }
-            if let Some(item) = items.get_mut(at) {
-                add(list, item, error.clone(), found);
-            }
-        }
-    }
-    if error.is_empty() {
-        return;
-    }
-    let mut errors = Vec::new();
-    categorise(&Value::Object(error), "", &mut errors);
-    let text = |key: &str| {
-        fields
-            .get(key)
-            .filter(|value| value.as_str().is_some_and(|text| !text.is_empty()))
-    };
-    let tags = fields.get("tags").filter(|tags| {
-        tags.as_array()
-            .is_some_and(|tags| tags.iter().all(Value::is_string))
-    });
-    let mut row = Map::new();
-    for (key, value) in [
-        ("entity_name", text("name")),
-        ("entity_id", id.as_ref()),
-        ("entity_tags", tags),
-    ] {
-        if let Some(value) = value {
-            row.insert(key.to_owned(), value.clone());
-        }
-    }
-    row.insert("entity_type".to_owned(), json!(field));
-    row.insert("errors".to_owned(), Value::Array(errors));
-    row.insert("entity".to_owned(), entity.take());
-    found.push(without_lists(Value::Object(row)));
 }
 
-fn is_id(text: &str) -> bool {
-    Uuid::parse_str(text).is_ok()
+/// Removes the nested lists from an entity, and adds the rows of their invalid items.
+fn add_nested_entities(
+    kind: &str,
+    fields: &mut Map<String, Value>,
+    error: &mut Map<String, Value>,
+    rows: &mut Vec<Value>,
+) {
+    let parent_id = fields.get("id").filter(|id| is_id(id)).cloned();
+    for list in nested_kinds(kind) {
+        let items = fields.remove(*list);
+        let errors = error.remove(*list);
+        let (Some(Value::Array(items)), Some(Value::Array(errors))) = (items, errors) else {
+            continue;
+        };
+        for (mut item, error) in items.into_iter().zip(errors) {
+            // Outside its parent, the item needs a reference to it.
+            if let (Value::Object(item), Some(id)) = (&mut item, &parent_id) {
+                item.entry(singular(kind)).or_insert(json!({"id": id}));
+            }
+            add_entity(list, &mut item, error, rows);
+        }
+    }
+}
+
+/// Describes one invalid entity. Its name, id and tags are shown only if they are well formed.
+fn build_row(kind: &str, entity: Value, error: Map<String, Value>) -> Value {
+    let mut errors = Vec::new();
+    list_errors(&Value::Object(error), "", &mut errors);
+
+    let mut row = json!({});
+    if entity["name"].as_str().is_some_and(|name| !name.is_empty()) {
+        row["entity_name"] = entity["name"].clone();
+    }
+    if is_id(&entity["id"]) {
+        row["entity_id"] = entity["id"].clone();
+    }
+    if let Some(tags) = entity["tags"].as_array()
+        && tags.iter().all(Value::is_string)
+    {
+        row["entity_tags"] = json!(tags);
+    }
+    row["entity_type"] = json!(singular(kind));
+    row["errors"] = Value::Array(errors);
+    row["entity"] = entity;
+    empty_lists_as_objects(row)
+}
+
+fn singular(kind: &str) -> &str {
+    kind.strip_suffix('s').unwrap_or(kind)
+}
+
+fn is_id(value: &Value) -> bool {
+    value.as_str().is_some_and(|id| Uuid::parse_str(id).is_ok())
 }
 
 /// Kong cannot tell an empty list from an empty object here.
-fn without_lists(value: Value) -> Value {
+fn empty_lists_as_objects(value: Value) -> Value {
     match value {
         Value::Array(items) if items.is_empty() => json!({}),
-        Value::Array(items) => items.into_iter().map(without_lists).collect(),
+        Value::Array(items) => items.into_iter().map(empty_lists_as_objects).collect(),
         Value::Object(fields) => fields
             .into_iter()
-            .map(|(key, value)| (key, without_lists(value)))
+            .map(|(key, value)| (key, empty_lists_as_objects(value)))
             .collect(),
         other => other,
     }
 }
 
 /// Lists errors with the dotted path of their field.
-fn categorise(error: &Value, path: &str, found: &mut Vec<Value>) {
-    let join = |key: &str| {
+fn list_errors(error: &Value, path: &str, list: &mut Vec<Value>) {
+    let child_path = |key: &str| {
         if path.is_empty() {
             key.to_owned()
         } else {
@@ -150,17 +166,17 @@ fn categorise(error: &Value, path: &str, found: &mut Vec<Value>) {
             names.sort();
             for name in names.into_iter().rev() {
                 match &fields[name] {
-                    Value::Array(messages) if name == "@entity" => {
-                        found.extend(
+                    Value::Array(messages) if name == ENTITY_ERRORS => {
+                        list.extend(
                             messages
                                 .iter()
                                 .map(|text| json!({"type": "entity", "message": text})),
                         );
                     }
-                    text if name == "@entity" => {
-                        found.push(json!({"type": "entity", "message": text}))
+                    text if name == ENTITY_ERRORS => {
+                        list.push(json!({"type": "entity", "message": text}))
                     }
-                    inner => categorise(inner, &join(name), found),
+                    inner => list_errors(inner, &child_path(name), list),
                 }
             }
         }
@@ -171,9 +187,9 @@ fn categorise(error: &Value, path: &str, found: &mut Vec<Value>) {
                 .rev()
                 .filter(|(_, inner)| !inner.is_null())
             {
-                categorise(inner, &join(&(at + 1).to_string()), found);
+                list_errors(inner, &child_path(&(at + 1).to_string()), list);
             }
         }
-        text => found.push(json!({"type": "field", "field": path, "message": text})),
+        text => list.push(json!({"type": "field", "field": path, "message": text})),
     }
 }

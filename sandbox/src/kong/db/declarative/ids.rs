@@ -3,11 +3,11 @@
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
-/// The namespace of all kinds.
-const ENTITIES: Uuid = Uuid::from_u128(0xfd02_801f_0957_4a15_a55a_c8d9_606f_30b5);
+/// Kong's UUID namespace, from which it derives one namespace for each kind of entity.
+const ROOT_NAMESPACE: Uuid = Uuid::from_u128(0xfd02_801f_0957_4a15_a55a_c8d9_606f_30b5);
 
-/// The id of an entity as it is written, or a random one if nothing identifies it. `parent` is the field and the id of
-/// the entity that it is nested in.
+/// Derives an entity's id from its name, or returns a random one if it has no name. `parent` is the
+/// field and the id of the entity that it is nested in.
 pub fn id_of(kind: &str, fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> String {
     let key = match kind {
         "services" | "routes" => fields
@@ -18,24 +18,25 @@ pub fn id_of(kind: &str, fields: &Map<String, Value>, parent: Option<(&str, &str
             .get("username")
             .and_then(Value::as_str)
             .map(str::to_owned),
-        "plugins" => scope(fields, parent),
+        "plugins" => plugin_key(fields, parent),
         _ => None,
     };
     let id = key.map_or_else(Uuid::new_v4, |key| {
-        let namespace = Uuid::new_v5(&ENTITIES, kind.as_bytes());
+        let namespace = Uuid::new_v5(&ROOT_NAMESPACE, kind.as_bytes());
         Uuid::new_v5(&namespace, key.as_bytes())
     });
     id.to_string()
 }
 
-/// Name and references of a plugin, as they are spelled. A reference that is no text does not count.
-fn scope(fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> Option<String> {
+/// The key that identifies a plugin: its name and its references, as the file spells them.
+/// References that are not strings are left out.
+fn plugin_key(fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> Option<String> {
     let mut parts = vec!["plugins", "*", fields.get("name")?.as_str()?];
     for field in ["route", "service", "consumer"] {
         match (fields.get(field), parent) {
             (Some(Value::String(reference)), _) => parts.push(reference),
             (Some(_), _) => {}
-            (None, Some((outer, id))) if outer == field => parts.push(id),
+            (None, Some((parent_field, id))) if parent_field == field => parts.push(id),
             (None, _) => parts.push(""),
         }
     }

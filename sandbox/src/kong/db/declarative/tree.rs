@@ -1,4 +1,12 @@
-//! All entities of a declarative configuration: their references and their errors.
+//! Validates all entities of a declarative configuration, with the same errors as Kong.
+//!
+//! 1. [`Tree::new`] collects the entities, including nested ones, and resolves their references.
+//! 2. [`Tree::complete`] applies the schemas. Like Kong, it makes a second pass if the first fails.
+//! 3. [`Tree::find_conflicts`] finds duplicates and dangling references.
+//!
+//! Errors form a JSON tree in the shape of the file, with `null` for each valid item of a list:
+//! `{"services": [null, {"host": "required field missing"}]}`. Where Kong's own Lua code would
+//! throw instead, a method returns `Err` with Lua's message.
 
 use std::collections::BTreeMap;
 
@@ -24,83 +32,89 @@ impl Tree {
         for kind in KINDS {
             tree.add(kind, &root[kind], &[], None);
         }
-        let mut known = BTreeMap::new();
-        for entry in &tree.entries {
-            let field = entry.kind.strip_suffix('s').unwrap_or_default();
-            known.insert((field, entry.id().to_owned()), entry.id().to_owned());
-            if let Some((_, name)) = entry.name() {
-                known.insert((field, name.to_owned()), entry.id().to_owned());
-            }
-        }
-        for Reference { field, given, id } in tree
-            .entries
-            .iter_mut()
-            .flat_map(|entry| &mut entry.references)
-        {
-            // An object refers by id only.
-            let found = given
-                .as_str()
-                .or_else(|| given["id"].as_str())
-                .and_then(|key| known.get(&(*field, key.to_owned())));
-            *id = found
-                .filter(|found| given.is_string() || given["id"] == **found)
-                .cloned();
-        }
+        tree.resolve_references();
         tree
     }
 
+    fn resolve_references(&mut self) {
+        // Maps `("service", name or id)` to the id of that service.
+        let mut ids_by_key = BTreeMap::new();
+        for entry in &self.entries {
+            let field = entry.kind.strip_suffix('s').unwrap_or_default();
+            ids_by_key.insert((field, entry.id().to_owned()), entry.id().to_owned());
+            if let Some((_, name)) = entry.name() {
+                ids_by_key.insert((field, name.to_owned()), entry.id().to_owned());
+            }
+        }
+
+        for entry in &mut self.entries {
+            for Reference { field, raw, id } in &mut entry.references {
+                let key = raw.as_str().or_else(|| raw["id"].as_str());
+                let target = key.and_then(|key| ids_by_key.get(&(*field, key.to_owned())));
+                // A string may be a name, but an object refers by id only.
+                *id = target
+                    .filter(|target| raw.is_string() || raw["id"] == **target)
+                    .cloned();
+            }
+        }
+    }
+
+    /// Adds the entities of one list, and those that are nested in them.
     fn add(
         &mut self,
         kind: &'static str,
         list: &Value,
-        around: &[(&'static str, usize)],
+        parent_path: &[(&'static str, usize)],
         parent: Option<(&'static str, String)>,
     ) {
         for (at, item) in list.as_array().into_iter().flatten().enumerate() {
-            let mut path = Path::from(around);
+            let mut path = Path::from(parent_path);
             path.push((kind, at));
             let (entry, lists) = Entry::new(kind, path.clone(), item, parent.clone());
-            let own = kind
+            let as_parent = kind
                 .strip_suffix('s')
                 .map(|field| (field, entry.id().to_owned()));
             self.entries.push(entry);
             for (name, list) in lists {
-                self.add(name, &list, &path, own.clone());
+                self.add(name, &list, &path, as_parent.clone());
             }
         }
     }
 
     /// Completes all entities. Returns the errors in the shape of the file, or the message with which Kong fails.
-    /// `others_failed` says that other parts of the file have errors.
+    /// `has_root_errors` says that other parts of the file have errors.
     pub fn complete(
         &mut self,
-        others_failed: bool,
+        has_root_errors: bool,
         complete: &mut CompleteEntityFn<'_>,
     ) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
-        self.validate(Entry::alone, &mut errors, complete)?;
-        // Kong first allows only names as references, and none in nested entities.
-        let mut failed = others_failed;
-        for entry in self.entries.iter().filter(|entry| !entry.is_lost) {
+        self.validate(Entry::unresolved_form, &mut errors, complete)?;
+
+        // Kong's first pass allows only strings as references, and none in nested entities.
+        let mut needs_second_pass = has_root_errors;
+        for entry in self.entries.iter().filter(|entry| !entry.is_dropped) {
             for reference in &entry.references {
-                failed |= !reference.given.is_string();
+                needs_second_pass |= !reference.raw.is_string();
                 if entry.parent.is_some() {
-                    set(
+                    insert_error(
                         &mut errors,
                         &entry.path,
-                        json!({reference.field: NO_REFERENCE}),
+                        json!({reference.field: FORBIDDEN_REFERENCE}),
                     );
                 }
             }
         }
-        if !failed && is_empty(&errors) {
+        if !needs_second_pass && is_empty(&errors) {
             return Ok(Map::new());
         }
-        // After an error it validates everything again, with resolved references, and adds some of the first errors.
-        let first = std::mem::replace(&mut errors, Value::Object(Map::new()));
-        self.validate(Entry::connected, &mut errors, complete)?;
-        if others_failed || !is_empty(&errors) {
-            merge(&mut errors, &only_references(&first));
+
+        // The second pass sees resolved references. If it fails too, Kong also reports the
+        // forbidden references that the first pass found.
+        let first_pass_errors = std::mem::replace(&mut errors, Value::Object(Map::new()));
+        self.validate(Entry::resolved_form, &mut errors, complete)?;
+        if has_root_errors || !is_empty(&errors) {
+            merge(&mut errors, &forbidden_reference_errors(&first_pass_errors));
         }
         Ok(into_map(errors))
     }
@@ -115,9 +129,11 @@ impl Tree {
         for entry in &mut self.entries {
             match complete(entry.kind, &form(entry)) {
                 Ok(entity) => entry.accept(entity),
-                Err(EntityError::Fields(found)) => set(errors, &entry.path, found),
+                Err(EntityError::Fields(field_errors)) => {
+                    insert_error(errors, &entry.path, field_errors)
+                }
                 // In a nested entity, Kong loses the error and the entity.
-                Err(EntityError::Thrown(_)) if entry.parent.is_some() => entry.is_lost = true,
+                Err(EntityError::Thrown(_)) if entry.parent.is_some() => entry.is_dropped = true,
                 Err(EntityError::Thrown(error)) => return Err(error),
             }
         }
@@ -125,8 +141,15 @@ impl Tree {
     }
 
     /// Entities that exist twice and references that match nothing, or the message with which Kong fails.
-    pub fn conflicts(&self) -> Result<Map<String, Value>, String> {
+    pub fn find_conflicts(&self) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
+        self.find_duplicates(&mut errors);
+        self.find_dangling_references(&mut errors)?;
+        Ok(into_map(errors))
+    }
+
+    /// Reports each entity that has the name or the id of an earlier one.
+    fn find_duplicates(&self, errors: &mut Value) {
         let mut seen = Vec::new();
         for entry in &self.entries {
             let kind = entry.kind;
@@ -136,54 +159,50 @@ impl Tree {
                     let error = format!(
                         "uniqueness violation: '{kind}' entity with {label} set to '{value}' already declared"
                     );
-                    // An error about an id stands in the entity around it.
-                    let depth = if name.is_some_and(|(name, _)| name == label) {
-                        1
-                    } else {
-                        2
-                    };
-                    set(
-                        &mut errors,
-                        &entry.path[entry.path.len().saturating_sub(depth)..],
-                        json!(error),
-                    );
+                    // Kong reports a duplicate name under the entity's own list, but a duplicate id
+                    // under the list of its parent.
+                    let is_name = name.is_some_and(|(field, _)| field == label);
+                    let depth = if is_name { 1 } else { 2 };
+                    let path = &entry.path[entry.path.len().saturating_sub(depth)..];
+                    insert_error(errors, path, json!(error));
                     break;
                 }
                 seen.push((kind, label, value));
             }
         }
+    }
+
+    fn find_dangling_references(&self, errors: &mut Value) -> Result<(), String> {
         for entry in &self.entries {
-            for Reference { field, given, .. } in entry
-                .references
-                .iter()
-                .filter(|reference| reference.id.is_none())
-            {
+            for Reference { field, raw, id } in &entry.references {
+                if id.is_some() {
+                    continue;
+                }
                 // Kong puts the error under the name. Without one, it fails.
                 let name = name_field(entry.kind).and_then(|field| entry.entity[field].as_str());
                 let name = name.ok_or("attempt to concatenate local 'k' (a userdata value)")?;
-                let given = given
-                    .as_str()
-                    .map_or_else(|| given.to_string(), str::to_owned);
+                let raw = raw.as_str().map_or_else(|| raw.to_string(), str::to_owned);
                 let error =
-                    format!("invalid reference '{field}: {given}' (no such entry in '{field}s')");
+                    format!("invalid reference '{field}: {raw}' (no such entry in '{field}s')");
                 match &mut errors[entry.kind][name] {
                     Value::Array(list) => list.push(json!(error)),
                     other => *other = json!([error]),
                 }
             }
         }
-        Ok(into_map(errors))
+        Ok(())
     }
 
     /// The configuration with the ids that Kong has derived from names.
     pub fn with_ids(&self, mut root: Value) -> Value {
         for entry in &self.entries {
-            let derived = Uuid::parse_str(entry.id()).is_ok_and(|id| id.get_version_num() == 5);
+            // Derived ids are UUIDs of version 5; random ones have version 4.
+            let is_derived = Uuid::parse_str(entry.id()).is_ok_and(|id| id.get_version_num() == 5);
             let place = entry
                 .path
                 .iter()
                 .fold(&mut root, |at, (list, index)| &mut at[*list][*index]);
-            if derived && place.is_object() {
+            if is_derived && place.is_object() {
                 place["id"] = json!(entry.id());
             }
         }
@@ -206,26 +225,26 @@ impl Tree {
 }
 
 /// Kong's error about a reference where it allows none.
-const NO_REFERENCE: &str = "value must be null";
+const FORBIDDEN_REFERENCE: &str = "value must be null";
 
-/// The errors about references where there must be none.
-fn only_references(errors: &Value) -> Value {
+/// Keeps only the [`FORBIDDEN_REFERENCE`] errors of a tree.
+fn forbidden_reference_errors(errors: &Value) -> Value {
     match errors {
         Value::Object(fields) => {
             let kept = fields
                 .iter()
-                .map(|(key, error)| (key.clone(), only_references(error)));
+                .map(|(key, error)| (key.clone(), forbidden_reference_errors(error)));
             kept.filter(|(_, error)| !error.is_null())
                 .collect::<Map<_, _>>()
                 .into()
         }
-        Value::Array(items) => items.iter().map(only_references).collect(),
-        Value::String(text) if text == NO_REFERENCE => errors.clone(),
+        Value::Array(items) => items.iter().map(forbidden_reference_errors).collect(),
+        Value::String(text) if text == FORBIDDEN_REFERENCE => errors.clone(),
         _ => Value::Null,
     }
 }
 
-/// Lays errors over others.
+/// Merges the tree `more` into `errors`. Where both have an error, that of `more` wins.
 fn merge(errors: &mut Value, more: &Value) {
     match (errors, more) {
         (Value::Object(errors), Value::Object(more)) => {
@@ -265,7 +284,7 @@ fn into_map(errors: Value) -> Map<String, Value> {
 }
 
 /// Adds an error at a place of the file. Good positions before it stay null.
-fn set(errors: &mut Value, path: &[(&'static str, usize)], error: Value) {
+fn insert_error(errors: &mut Value, path: &[(&'static str, usize)], error: Value) {
     let Some(((list, at), rest)) = path.split_first() else {
         match (errors, error) {
             (Value::Object(present), Value::Object(more)) => present.extend(more),
@@ -284,6 +303,6 @@ fn set(errors: &mut Value, path: &[(&'static str, usize)], error: Value) {
         if items.len() <= *at {
             items.resize(at + 1, Value::Null);
         }
-        set(&mut items[*at], rest, error);
+        insert_error(&mut items[*at], rest, error);
     }
 }

@@ -1,44 +1,41 @@
-//! Host functions for plugins that read from the datastore.
+//! The Rust functions with which the stand-in's Lua code reads entities from the datastore.
 
-use std::rc::Rc;
-
-use mlua::{Lua, Result, Table};
+use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::Value;
 
+use super::HostModule;
 use crate::kong::lua::{Host, json};
 
-/// Registers functions that read entities.
-pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
-    let it = Rc::clone(host);
-    table.set(
-        "db_select",
-        lua.create_function(move |lua, (kind, key): (String, Option<String>)| {
-            let data = it.store.read().map_err(mlua::Error::external)?;
-            key.and_then(|key| data.find(&kind, &key).cloned())
-                .map(|entity| json::to_lua(lua, &entity))
-                .transpose()
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "db_find",
-        lua.create_function(
-            move |lua, (kind, field, wanted): (String, String, String)| {
-                let data = it.store.read().map_err(mlua::Error::external)?;
-                let found = data
-                    .all(&kind)
-                    .find(|entity| entity[&field].as_str() == Some(&wanted));
-                found.map(|entity| json::to_lua(lua, entity)).transpose()
-            },
-        )?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "db_list",
-        lua.create_function(move |lua, kind: String| {
-            let data = it.store.read().map_err(mlua::Error::external)?;
-            let rows: Vec<Value> = data.all(&kind).cloned().collect();
-            json::to_lua(lua, &Value::Array(rows))
-        })?,
-    )
+pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
+    module.define("db_select", select_by_key)?;
+    module.define("db_find", find_by_field)?;
+    module.define("db_list", list)
+}
+
+/// Returns the entity whose id or name is `key`.
+fn select_by_key(
+    lua: &Lua,
+    host: &Host,
+    (kind, key): (String, Option<String>),
+) -> Result<Option<LuaValue>> {
+    let data = host.store.read().map_err(mlua::Error::external)?;
+    let entity = key.and_then(|key| data.find(&kind, &key));
+    entity.map(|entity| json::to_lua(lua, entity)).transpose()
+}
+
+/// Returns the first entity whose `field` has this value.
+fn find_by_field(
+    lua: &Lua,
+    host: &Host,
+    (kind, field, value): (String, String, String),
+) -> Result<Option<LuaValue>> {
+    let data = host.store.read().map_err(mlua::Error::external)?;
+    let entity = data.all(&kind).find(|entity| entity[&field] == value);
+    entity.map(|entity| json::to_lua(lua, entity)).transpose()
+}
+
+fn list(lua: &Lua, host: &Host, kind: String) -> Result<LuaValue> {
+    let data = host.store.read().map_err(mlua::Error::external)?;
+    let rows: Vec<Value> = data.all(&kind).cloned().collect();
+    json::to_lua(lua, &Value::Array(rows))
 }

@@ -1,121 +1,120 @@
-//! Host functions for `Kong.init` and `kong config parse`.
+//! The Rust functions that the stand-in's Lua code calls during `Kong.init` and `kong config parse`.
 
-use std::rc::Rc;
-
-use mlua::{Lua, Result, Table};
+use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::{Value, json};
 
+use super::HostModule;
 use crate::kong::db::migrations::State;
 use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
 use crate::kong::lua::{Host, Refusal, complete, json};
 
-/// Registers these functions.
-pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
-    let it = Rc::clone(host);
-    table.set(
-        "configuration",
-        lua.create_function(move |lua, ()| {
-            let conf = json!({
-                "kong": it.conf.to_json(), "database": it.conf.text("database"),
-                "loaded_plugins": it.conf.loaded_plugins(), "strategy": it.conf.text("database"),
-            });
-            json::to_lua(lua, &conf)
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "connect_database",
-        lua.create_function(move |_, ()| {
-            let up = !it.store.is_shared() || it.store.reachable();
-            Ok(if up {
-                (Some(true), None)
-            } else {
-                (None, Some(UNREACHABLE))
-            })
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "new_migrations",
-        lua.create_function(move |_, ()| {
-            if !it.store.is_shared() {
-                return Ok(false);
-            }
-            let state = State::of(&it.conf, &it.store).map_err(mlua::Error::runtime)?;
-            Ok(!state.new.is_empty())
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "check_plugins_in_use",
-        lua.create_function(move |_, ()| {
-            let data = it.store.read().map_err(mlua::Error::external)?;
-            Ok((true, data.in_use_but_not_enabled(&it.conf.loaded_plugins()))).map(
-                |(ok, complaint)| {
-                    if complaint.is_some() {
-                        (None, complaint)
-                    } else {
-                        (Some(ok), None)
-                    }
-                },
-            )
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "load_declarative",
-        lua.create_function(move |lua, ()| match load_declarative(lua, &it) {
-            Ok(data) => {
-                *it.declared.borrow_mut() = data;
-                Ok((Some(true), None, false))
-            }
-            Err(error) => Ok((None, Some(error.text), error.is_thrown)),
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "initialised",
-        lua.create_function(move |_, ()| {
-            let token = it
-                .conf
-                .get("request_debug_token")
-                .map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
-            log::write(
-                "notice",
-                &format!("[lua] init.lua:794: init(): [request-debug] token for request debugging: {token}"),
-            );
-            *it.debug_token.borrow_mut() = Some(token);
-            Ok(())
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "parse_file",
-        lua.create_function(move |lua, ()| {
-            let Some(path) = &it.parse_file else {
-                return Ok((Some(true), None, false));
-            };
-            let text = match std::fs::read_to_string(path) {
-                Ok(text) => text,
-                Err(_) => {
-                    return Ok((
-                        None,
-                        Some(format!("{}: No such file or directory", path.display())),
-                        false,
-                    ));
-                }
-            };
-            match parse_with(lua, &text) {
-                Ok(_) => Ok((Some(true), None, false)),
-                Err(error) => Ok((None, Some(error.text), error.is_thrown)),
-            }
-        })?,
-    )
+/// Lua's convention for a result: `true`, or `nil` and a message.
+type LuaStatus = (Option<bool>, Option<String>);
+
+/// A [`LuaStatus`], and whether Kong throws the error instead of returning it.
+type ParseStatus = (Option<bool>, Option<String>, bool);
+
+const PARSE_OK: ParseStatus = (Some(true), None, false);
+
+pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
+    module.define("configuration", |lua, host, ()| configuration(lua, host))?;
+    module.define("connect_database", |_, host, ()| Ok(connect_database(host)))?;
+    module.define("new_migrations", |_, host, ()| has_new_migrations(host))?;
+    module.define("check_plugins_in_use", |_, host, ()| {
+        check_plugins_in_use(host)
+    })?;
+    module.define("load_declarative", |lua, host, ()| {
+        Ok(load_declarative(lua, host))
+    })?;
+    module.define("initialised", |_, host, ()| {
+        announce_debug_token(host);
+        Ok(())
+    })?;
+    module.define("parse_file", |lua, host, ()| Ok(parse_file(lua, host)))
+}
+
+fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
+    let conf = json!({
+        "kong": host.conf.to_json(),
+        "database": host.conf.text("database"),
+        "loaded_plugins": host.conf.loaded_plugins(),
+        "strategy": host.conf.text("database"),
+    });
+    json::to_lua(lua, &conf)
+}
+
+fn connect_database(host: &Host) -> LuaStatus {
+    if host.store.is_shared() && !host.store.is_reachable() {
+        return (None, Some(UNREACHABLE.to_owned()));
+    }
+    (Some(true), None)
+}
+
+fn has_new_migrations(host: &Host) -> Result<bool> {
+    if !host.store.is_shared() {
+        return Ok(false);
+    }
+    let state = State::of(&host.conf, &host.store).map_err(mlua::Error::runtime)?;
+    Ok(!state.new.is_empty())
+}
+
+/// Checks that every plugin with a row in the datastore is enabled.
+fn check_plugins_in_use(host: &Host) -> Result<LuaStatus> {
+    let data = host.store.read().map_err(mlua::Error::external)?;
+    match data.in_use_but_not_enabled(&host.conf.loaded_plugins()) {
+        Some(error) => Ok((None, Some(error))),
+        None => Ok((Some(true), None)),
+    }
+}
+
+/// Logs the token for request debugging, as Kong does at the end of a successful init.
+fn announce_debug_token(host: &Host) {
+    let token = host
+        .conf
+        .get("request_debug_token")
+        .map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned);
+    log::write(
+        "notice",
+        &format!(
+            "[lua] init.lua:794: init(): [request-debug] token for request debugging: {token}"
+        ),
+    );
+    *host.debug_token.borrow_mut() = Some(token);
+}
+
+/// Validates the file of `kong config parse`.
+fn parse_file(lua: &Lua, host: &Host) -> ParseStatus {
+    let Some(path) = &host.parse_file else {
+        return PARSE_OK;
+    };
+    let Ok(text) = std::fs::read_to_string(path) else {
+        let message = format!("{}: No such file or directory", path.display());
+        return parse_failure(*ParseError::plain(message));
+    };
+    match parse_config(lua, &text) {
+        Ok(_) => PARSE_OK,
+        Err(error) => parse_failure(*error),
+    }
+}
+
+/// Reads the node's declarative configuration. The master stores it once init has succeeded.
+fn load_declarative(lua: &Lua, host: &Host) -> ParseStatus {
+    match read_declarative(lua, host) {
+        Ok(data) => {
+            *host.declared.borrow_mut() = data;
+            PARSE_OK
+        }
+        Err(error) => parse_failure(*error),
+    }
+}
+
+fn parse_failure(error: ParseError) -> ParseStatus {
+    (None, Some(error.text), error.is_thrown)
 }
 
 /// The configuration of a node without a database, when its settings name one.
-fn load_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>, Box<ParseError>> {
+fn read_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>, Box<ParseError>> {
     let (name, text) = if let Some(path) = host.conf.get("declarative_config") {
         let text = std::fs::read_to_string(path).map_err(|_| {
             ParseError::plain(format!("{path}:\n{path}: No such file or directory"))
@@ -126,7 +125,7 @@ fn load_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>,
     } else {
         return Ok(None);
     };
-    parse_with(lua, &text).map(Some).map_err(|mut error| {
+    parse_config(lua, &text).map(Some).map_err(|mut error| {
         if !error.is_thrown {
             error.text = format!("{name}:\n{}", error.text);
         }
@@ -135,7 +134,7 @@ fn load_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>,
 }
 
 /// Reads a declarative configuration with the schemas this VM has loaded.
-pub fn parse_with(lua: &Lua, text: &str) -> std::result::Result<Data, Box<ParseError>> {
+pub fn parse_config(lua: &Lua, text: &str) -> std::result::Result<Data, Box<ParseError>> {
     let mut validate = |kind: &str, value: &Value| {
         complete(lua, kind, value, false).map_err(|refusal| match refusal {
             Refusal::Fields(errors) | Refusal::Unresolved(errors) => EntityError::Fields(errors),

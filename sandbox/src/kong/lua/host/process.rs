@@ -1,120 +1,92 @@
-//! Clock, log, timers and identity of the process.
+//! The Rust functions that give the stand-in's Lua code its clock, log, timers and identity.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::rc::Rc;
 use std::time::Duration;
 
 use mlua::{Function, Lua, Result, Table, Value as LuaValue, Variadic};
 
-use super::now;
+use super::{HostModule, now};
 use crate::kong::directives;
 use crate::kong::log;
-use crate::kong::lua::{CoroutineStop, Host, Phase, drive};
+use crate::kong::lua::{CoroutineStop, Phase, drive};
 
-/// Clock, log, timers, identity.
-pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
-    let cli = host.phase.get() == Phase::Cli;
-    table.set(
-        "log",
-        lua.create_function(move |_, (level, message): (String, String)| {
-            if !cli {
-                log::write(&level, &message);
-            }
-            Ok(())
-        })?,
-    )?;
-    table.set(
-        "now",
-        lua.create_function(|_, ()| Ok((now() * 1000.0).round() / 1000.0))?,
-    )?;
-    table.set(
-        "sleep",
-        lua.create_function(|_, seconds: f64| {
-            std::thread::sleep(Duration::from_secs_f64(seconds.clamp(0.0, 3600.0)));
-            Ok(())
-        })?,
-    )?;
-    table.set("pid", lua.create_function(|_, ()| Ok(std::process::id()))?)?;
-    table.set(
-        "uuid",
-        lua.create_function(|_, _: Variadic<LuaValue>| Ok(uuid::Uuid::new_v4().to_string()))?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "worker_id",
-        lua.create_function(move |_, ()| Ok(it.worker_id.get()))?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "worker_count",
-        lua.create_function(move |_, ()| Ok(it.worker_count.get()))?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "exiting",
-        lua.create_function(move |_, ()| Ok(it.exiting.get()))?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "node_id",
-        lua.create_function(move |_, ()| Ok(it.node_id.clone()))?,
-    )?;
-    table.set("hostname", lua.create_function(|_, ()| Ok(hostname()))?)?;
-    let it = Rc::clone(host);
-    table.set(
-        "prefix",
-        lua.create_function(move |_, ()| Ok(format!("{}/", it.conf.text("prefix"))))?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "phase",
-        lua.create_function(move |_, ()| {
-            Ok(match it.phase.get() {
-                Phase::Cli => "timer",
-                Phase::Init => "init",
-                Phase::Worker => "init_worker",
-            })
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
+/// Limits for the seconds that Lua passes, so that they fit a `Duration`.
+const MAX_SLEEP_SECS: f64 = 3600.0;
+const MAX_TIMER_SECS: f64 = 31_536_000.0;
+
+pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
+    register_clock(module)?;
+    register_identity(module)?;
+
+    // The command line has neither an error log nor nginx's shared dictionaries.
+    let is_cli = module.host.phase.get() == Phase::Cli;
+    module.define("log", move |_, _, (level, message): (String, String)| {
+        if !is_cli {
+            log::write(&level, &message);
+        }
+        Ok(())
+    })?;
+    let shared_dicts = if is_cli {
+        Vec::new()
+    } else {
+        directives::shared_dicts(&module.host.conf)
+    };
+    module.table.set("shared_dicts", shared_dicts)?;
+
+    module.define("uuid", |_, _, _: Variadic<LuaValue>| {
+        Ok(uuid::Uuid::new_v4().to_string())
+    })?;
+    module.define("readable_by_workers", |_, _, path: String| {
+        Ok(is_readable_by_workers(Path::new(&path)))
+    })?;
+    module.define("loaded_file", |_, _, _: String| Ok(()))?;
+    module.define("request_tail", |_, _, request: Table| {
+        Ok(request_log_context(&request))
+    })
+}
+
+fn register_clock(module: &HostModule<'_>) -> Result<()> {
+    // nginx's clock has a resolution of milliseconds.
+    module.define("now", |_, _, ()| Ok((now() * 1000.0).round() / 1000.0))?;
+    module.define("sleep", |_, _, seconds: f64| {
+        std::thread::sleep(Duration::from_secs_f64(seconds.clamp(0.0, MAX_SLEEP_SECS)));
+        Ok(())
+    })?;
+    module.define(
         "timer",
-        lua.create_function(
-            move |lua, (delay, repeat, callback): (f64, bool, Function)| {
-                if it.phase.get() == Phase::Worker {
-                    start_timer(
-                        lua.clone(),
-                        Duration::from_secs_f64(delay.clamp(0.0, 31_536_000.0)),
-                        repeat,
-                        callback,
-                    );
-                }
-                Ok((true, LuaValue::Nil))
-            },
-        )?,
-    )?;
-    table.set(
-        "readable_by_workers",
-        lua.create_function(|_, path: String| Ok(readable_by_workers(Path::new(&path))))?,
-    )?;
-    table.set(
-        "shared_dicts",
-        if cli {
-            Vec::new()
-        } else {
-            directives::shared_dicts(&host.conf)
+        |lua, host, (delay, repeat, callback): (f64, bool, Function)| {
+            // Only workers have an event loop.
+            if host.phase.get() == Phase::Worker {
+                let delay = Duration::from_secs_f64(delay.clamp(0.0, MAX_TIMER_SECS));
+                start_timer(lua.clone(), delay, repeat, callback);
+            }
+            Ok((true, LuaValue::Nil))
         },
-    )?;
-    table.set("loaded_file", lua.create_function(|_, _: String| Ok(()))?)?;
-    table.set(
-        "request_tail",
-        lua.create_function(|_, request: Table| Ok(request_tail(&request)))?,
     )
 }
 
+fn register_identity(module: &HostModule<'_>) -> Result<()> {
+    module.define("pid", |_, _, ()| Ok(std::process::id()))?;
+    module.define("worker_id", |_, host, ()| Ok(host.worker_id.get()))?;
+    module.define("worker_count", |_, host, ()| Ok(host.worker_count.get()))?;
+    module.define("exiting", |_, host, ()| Ok(host.exiting.get()))?;
+    module.define("node_id", |_, host, ()| Ok(host.node_id.clone()))?;
+    module.define("hostname", |_, _, ()| Ok(hostname()))?;
+    module.define("prefix", |_, host, ()| {
+        Ok(format!("{}/", host.conf.text("prefix")))
+    })?;
+    module.define("phase", |_, host, ()| {
+        Ok(match host.phase.get() {
+            Phase::Cli => "timer",
+            Phase::Init => "init",
+            Phase::Worker => "init_worker",
+        })
+    })
+}
+
 /// What nginx appends to a log line about a request.
-pub fn request_tail(request: &Table) -> String {
+pub fn request_log_context(request: &Table) -> String {
     let get = |key: &str| request.get::<String>(key).unwrap_or_default();
     let query = Some(get("query"))
         .filter(|query| !query.is_empty())
@@ -138,21 +110,19 @@ pub fn request_tail(request: &Table) -> String {
 /// Whether a worker could open a file. A master that runs as root starts its workers as `nobody`. The stand-in's
 /// workers keep root's rights and check the mode bits instead. They ignore the mode of directories directly below the
 /// temporary directory, because those of tests are private.
-fn readable_by_workers(path: &Path) -> bool {
+fn is_readable_by_workers(path: &Path) -> bool {
     const OTHERS_READ: u32 = 0o004;
     const OTHERS_SEARCH: u32 = 0o001;
     if !rustix::process::geteuid().is_root() {
         return std::fs::File::open(path).is_ok();
     }
-    let has = |path: &Path, bit: u32| {
+    let has_mode = |path: &Path, bit: u32| {
         std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & bit != 0)
     };
-    let temporary = std::env::temp_dir();
-    let counts = |directory: &Path| directory.parent() != Some(&temporary);
-    has(path, OTHERS_READ)
-        && path.ancestors().skip(1).all(|directory| {
-            directory.as_os_str().is_empty() || !counts(directory) || has(directory, OTHERS_SEARCH)
-        })
+    let temp_dir = std::env::temp_dir();
+    let is_exempt = |dir: &Path| dir.as_os_str().is_empty() || dir.parent() == Some(&temp_dir);
+    let mut parents = path.ancestors().skip(1);
+    has_mode(path, OTHERS_READ) && parents.all(|dir| is_exempt(dir) || has_mode(dir, OTHERS_SEARCH))
 }
 
 /// The machine's name, as `GET /` and `kong.node.get_hostname` show it.
@@ -163,15 +133,15 @@ pub fn hostname() -> String {
         .to_owned()
 }
 
-/// Kong 3 runs timers in a library of its own, which logs no stack.
+/// The log message for a timer that threw. Kong 3 runs timers in a library that logs no stack.
 fn timer_error(error: &str) -> String {
     let error = error.strip_prefix("runtime error: ").unwrap_or(error);
     if !crate::kong::version::since(3, 0, 0) {
         return format!("lua entry thread aborted: runtime error: {error}");
     }
-    let words = error.split("\nstack traceback:").next().unwrap_or_default();
+    let message = error.split("\nstack traceback:").next().unwrap_or_default();
     format!(
-        "[lua] job.lua:290: execute(): [timer-ng] failed to run timer counter=1:meta=debug off: {words}"
+        "[lua] job.lua:290: execute(): [timer-ng] failed to run timer counter=1:meta=debug off: {message}"
     )
 }
 
@@ -182,7 +152,9 @@ fn start_timer(lua: Lua, delay: Duration, repeat: bool, callback: Function) {
             let Ok(thread) = lua.create_thread(callback.clone()) else {
                 return;
             };
-            if let CoroutineStop::Failed(error) = drive(&thread, false).await {
+            // A timer's first argument says whether it fires early because the worker exits.
+            let is_premature = false;
+            if let CoroutineStop::Failed(error) = drive(&thread, is_premature).await {
                 log::write(
                     "error",
                     &format!("*7 {}, context: ngx.timer", timer_error(&error)),

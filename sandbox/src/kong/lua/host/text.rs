@@ -1,94 +1,80 @@
-//! JSON, digests and regular expressions.
-
-use std::rc::Rc;
+//! The Rust functions behind the stand-in's `cjson`, `ngx.md5`, base64 and `ngx.re`.
 
 use mlua::{Lua, LuaString, Result, Table, Value as LuaValue};
 use regex::{Captures, Regex, RegexBuilder};
 use serde_json::Value;
 
+use super::HostModule;
 use crate::kong::encoding;
 use crate::kong::lua::{Host, json};
 
-/// JSON, digests, regular expressions.
-pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
-    table.set(
-        "json_encode",
-        lua.create_function(|lua, value: LuaValue| Ok(json::from_lua(lua, &value)?.to_string()))?,
-    )?;
-    table.set(
-        "json_decode",
-        lua.create_function(|lua, text: LuaString| {
-            let value: Value =
-                serde_json::from_slice(&text.as_bytes()).map_err(mlua::Error::external)?;
-            json::to_lua(lua, &value)
-        })?,
-    )?;
-    table.set(
-        "md5",
-        lua.create_function(|_, text: LuaString| Ok(encoding::md5(&text.as_bytes())))?,
-    )?;
-    table.set(
-        "encode_base64",
-        lua.create_function(|_, text: LuaString| Ok(encoding::base64(&text.as_bytes())))?,
-    )?;
-    table.set(
-        "decode_base64",
-        lua.create_function(|lua, text: String| {
-            encoding::base64_decode(&text)
-                .map(|bytes| lua.create_string(bytes))
-                .transpose()
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "re_match",
-        lua.create_function(
-            move |lua, (subject, pattern, options): (String, String, String)| {
-                let regex = compiled(&it, &pattern, &options)?;
-                let Some(found) = regex.captures(&subject) else {
-                    return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
-                };
-                let captures = captures_table(lua, &regex, &found)?;
-                let (from, to) = found
-                    .get(0)
-                    .map_or((0, 0), |whole| (whole.start(), whole.end()));
-                let number = |at: usize| LuaValue::Integer(i64::try_from(at).unwrap_or(i64::MAX));
-                Ok((LuaValue::Table(captures), number(from + 1), number(to)))
-            },
-        )?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "re_sub",
-        lua.create_function(
-            move |lua,
-                  (subject, pattern, replace, options, all): (
-                String,
-                String,
-                LuaValue,
-                String,
-                bool,
-            )| {
-                let regex = compiled(&it, &pattern, &options)?;
-                let mut count = 0;
-                let mut failure = None;
-                let replacer = |found: &Captures<'_>| {
-                    count += 1;
-                    replacement(lua, &regex, &replace, found).unwrap_or_else(|error| {
-                        failure = Some(error);
-                        String::new()
-                    })
-                };
-                let result = regex
-                    .replacen(&subject, usize::from(!all), replacer)
-                    .into_owned();
-                failure.map_or(Ok((result, count)), Err)
-            },
-        )?,
-    )
+pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
+    module.define("json_encode", |lua, _, value: LuaValue| {
+        Ok(json::from_lua(lua, &value)?.to_string())
+    })?;
+    module.define("json_decode", |lua, _, text: LuaString| {
+        let value: Value =
+            serde_json::from_slice(&text.as_bytes()).map_err(mlua::Error::external)?;
+        json::to_lua(lua, &value)
+    })?;
+    module.define("md5", |_, _, text: LuaString| {
+        Ok(encoding::md5(&text.as_bytes()))
+    })?;
+    module.define("encode_base64", |_, _, text: LuaString| {
+        Ok(encoding::base64(&text.as_bytes()))
+    })?;
+    module.define("decode_base64", |lua, _, text: String| {
+        encoding::base64_decode(&text)
+            .map(|bytes| lua.create_string(bytes))
+            .transpose()
+    })?;
+    module.define("re_match", find_match)?;
+    module.define("re_sub", substitute)
 }
 
-fn compiled(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
+/// Returns the captures of the first match, and its first and last position, counted from 1.
+fn find_match(
+    lua: &Lua,
+    host: &Host,
+    (subject, pattern, options): (String, String, String),
+) -> Result<(LuaValue, LuaValue, LuaValue)> {
+    let regex = compile(host, &pattern, &options)?;
+    let Some(found) = regex.captures(&subject) else {
+        return Ok((LuaValue::Nil, LuaValue::Nil, LuaValue::Nil));
+    };
+    let captures = captures_table(lua, &regex, &found)?;
+    let (from, to) = found
+        .get(0)
+        .map_or((0, 0), |whole| (whole.start(), whole.end()));
+    let number = |at: usize| LuaValue::Integer(i64::try_from(at).unwrap_or(i64::MAX));
+    Ok((LuaValue::Table(captures), number(from + 1), number(to)))
+}
+
+/// Replaces the first match, or all of them. Returns the new text and the number of replacements.
+fn substitute(
+    lua: &Lua,
+    host: &Host,
+    (subject, pattern, replace, options, all): (String, String, LuaValue, String, bool),
+) -> Result<(String, i32)> {
+    let regex = compile(host, &pattern, &options)?;
+    let mut count = 0;
+    // A replacer cannot fail, so an error is kept until the end.
+    let mut failure = None;
+    let replacer = |found: &Captures<'_>| {
+        count += 1;
+        replacement(lua, &regex, &replace, found).unwrap_or_else(|error| {
+            failure = Some(error);
+            String::new()
+        })
+    };
+    // For `replacen`, 0 means no limit.
+    let limit = if all { 0 } else { 1 };
+    let result = regex.replacen(&subject, limit, replacer).into_owned();
+    failure.map_or(Ok((result, count)), Err)
+}
+
+/// Compiles a pattern with the option letters of `ngx.re`, or takes it from the cache.
+fn compile(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
     let key = format!("{options}/{pattern}");
     if let Some(regex) = host.regexes.borrow().get(&key) {
         return Ok(regex.clone());
@@ -104,6 +90,7 @@ fn compiled(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
     Ok(regex)
 }
 
+/// The captures by position and by name. A group that did not match is `false`, as in `ngx.re`.
 fn captures_table(lua: &Lua, regex: &Regex, found: &Captures<'_>) -> Result<Table> {
     let table = lua.create_table()?;
     for (index, capture) in found.iter().enumerate() {
@@ -120,6 +107,7 @@ fn captures_table(lua: &Lua, regex: &Regex, found: &Captures<'_>) -> Result<Tabl
     Ok(table)
 }
 
+/// The text for one match. `replace` is a function, or a template with `$1` and `$$`.
 fn replacement(
     lua: &Lua,
     regex: &Regex,

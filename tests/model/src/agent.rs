@@ -1,216 +1,257 @@
-//! The agent's steps. Each changes one thing: on the disk, in Kong, or in the agent's memory.
+//! The model's agent, as a sequence of smallest steps. Each changes one thing on the disk, in Kong
+//! or in the agent's memory, so that the checker can kill the agent between any two.
+//!
+//! - [`follow_spec`] accepts a spec.
+//! - [`act`] moves the node towards it: write kong.conf, prepare, reload, verify, or roll back.
+//! - [`begin_scan`] and [`continue_scan`] delete or re-create entities, if the node is the applier.
 
-use crate::laws::Law;
-use crate::machine::{Doing, Machine, Scan, TaskReport};
-use crate::mask::{Mask, has, lowest};
-use crate::plan::SCANS;
+use crate::laws::Invariant;
+use crate::machine::{Activity, Machine, Scan, TaskReport};
+use crate::mask::{Mask, has, is_subset, lowest};
+use crate::plan::REQUIRED_CLEAN_SCANS;
 use crate::setup::{Mutant, Setup};
 use crate::spec::Spec;
 
 /// The part of an agent's step that the invariants check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fact {
+pub enum Effect {
     Nothing,
-    Unlisted { by_rollback: bool },
+    /// The agent took the plugin out of kong.conf.
+    Unlisted {
+        by_rollback: bool,
+    },
+    /// The agent deleted the plugin's files.
     Deleted,
 }
 
-/// Performs one step towards the spec. Returns `None` if there is nothing to do or the agent has to wait.
-pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> Option<Fact> {
-    let spec = machine.disk.spec;
-    let kong = machine.kong;
-    let refused = |listed: bool| admin && in_use && !listed;
-    let mut fact = Fact::Nothing;
-    machine.doing = match machine.doing {
-        Doing::Idle => return begin(setup, machine, refused(spec.enabled)),
-        Doing::Wrote(wanted) => {
-            machine.kong.prepared = kong.conf;
-            Doing::Prepared(wanted)
-        }
-        Doing::Prepared(_) if refused(kong.prepared) => Doing::RollingBack,
-        Doing::Prepared(wanted) => {
-            machine.kong.coming = Some(kong.prepared);
-            Doing::Reloading(wanted)
-        }
-        Doing::Reloading(_) | Doing::RollbackReloading if kong.coming.is_some() => return None,
-        Doing::Reloading(wanted) if kong.loaded == wanted => {
-            machine.disk.proven = wanted;
-            Doing::Idle
-        }
-        Doing::Reloading(_) => Doing::RollingBack,
-        Doing::RollingBack => {
-            machine.kong.conf = machine.disk.proven;
-            if kong.conf && !machine.kong.conf {
-                fact = Fact::Unlisted { by_rollback: true };
-            }
-            Doing::RollbackWritten
-        }
-        Doing::RollbackWritten => {
-            machine.kong.prepared = kong.conf;
-            Doing::RollbackPrepared
-        }
-        Doing::RollbackPrepared if refused(kong.prepared) => return None,
-        Doing::RollbackPrepared => {
-            machine.kong.coming = Some(kong.prepared);
-            Doing::RollbackReloading
-        }
-        Doing::RollbackReloading => {
-            machine.disk.failed = spec.grant;
-            Doing::Idle
-        }
-    };
-    Some(fact)
+/// What an agent does with a spec that arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpecOutcome {
+    Ignored,
+    Followed,
+    /// The agent followed it, although this invariant forbids that.
+    Violates(Invariant),
 }
 
-fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
+/// Performs one step towards the spec. Returns `None` if there is nothing to do or the agent has to wait.
+///
+/// `in_use` says that this Kong sees entities of the plugin. It then refuses a reload without it.
+pub fn act(setup: &Setup, machine: &mut Machine, in_use: bool) -> Option<Effect> {
+    let spec = machine.disk.spec;
+    let kong = machine.kong;
+    let kong_refuses = |listed: bool| in_use && !listed;
+    let mut effect = Effect::Nothing;
+    machine.activity = match machine.activity {
+        Activity::Idle => return start_change(setup, machine, kong_refuses(spec.enabled)),
+        Activity::Wrote(wanted) => {
+            machine.kong.prepared = kong.in_conf;
+            Activity::Prepared(wanted)
+        }
+        Activity::Prepared(_) if kong_refuses(kong.prepared) => Activity::RollingBack,
+        Activity::Prepared(wanted) => {
+            machine.kong.pending_reload = Some(kong.prepared);
+            Activity::Reloading(wanted)
+        }
+        Activity::Reloading(_) | Activity::RollbackReloading if kong.pending_reload.is_some() => {
+            return None;
+        }
+        Activity::Reloading(wanted) if kong.loaded == wanted => {
+            machine.disk.proven = wanted;
+            Activity::Idle
+        }
+        Activity::Reloading(_) => Activity::RollingBack,
+        Activity::RollingBack => {
+            machine.kong.in_conf = machine.disk.proven;
+            if kong.in_conf && !machine.kong.in_conf {
+                effect = Effect::Unlisted { by_rollback: true };
+            }
+            Activity::RollbackWritten
+        }
+        Activity::RollbackWritten => {
+            machine.kong.prepared = kong.in_conf;
+            Activity::RollbackPrepared
+        }
+        Activity::RollbackPrepared if kong_refuses(kong.prepared) => return None,
+        Activity::RollbackPrepared => {
+            machine.kong.pending_reload = Some(kong.prepared);
+            Activity::RollbackReloading
+        }
+        Activity::RollbackReloading => {
+            machine.disk.failed = spec.grant;
+            Activity::Idle
+        }
+    };
+    Some(effect)
+}
+
+/// Chooses the next step of an idle agent: stage the files, change kong.conf, or delete the files.
+fn start_change(setup: &Setup, machine: &mut Machine, kong_refuses: bool) -> Option<Effect> {
     let spec = machine.disk.spec;
     let kong = machine.kong;
     let proven = machine.disk.proven;
-    let given_up = machine.disk.failed == spec.grant;
+    let has_given_up = machine.disk.failed == spec.grant;
     if spec.grant == 0 {
         return None;
     }
-    if spec.staged && !machine.files && !given_up {
-        machine.files = true;
-        return Some(Fact::Nothing);
+
+    if spec.staged && !machine.has_files && !has_given_up {
+        machine.has_files = true;
+        return Some(Effect::Nothing);
     }
-    let runs = kong.loaded && !setup.is(Mutant::UnlistedLeftRunning);
-    let as_wanted =
-        proven == spec.enabled && (spec.enabled || !(kong.conf || kong.prepared || runs));
-    if !as_wanted && !given_up {
-        if kong.proves(spec.enabled) {
+
+    let is_loaded = kong.loaded && !setup.has_mutant(Mutant::UnlistedLeftRunning);
+    let is_in_kong = kong.in_conf || kong.prepared || is_loaded;
+    let matches_spec = if spec.enabled {
+        proven
+    } else {
+        !proven && !is_in_kong
+    };
+    if !matches_spec && !has_given_up {
+        if kong.is_settled(spec.enabled) {
             machine.disk.proven = spec.enabled;
-            return Some(Fact::Nothing);
+            return Some(Effect::Nothing);
         }
-        if refused {
+        if kong_refuses {
             return None;
         }
-        machine.kong.conf = spec.enabled;
-        machine.doing = Doing::Wrote(spec.enabled);
-        let unlisted = kong.conf && !spec.enabled;
+        machine.kong.in_conf = spec.enabled;
+        machine.activity = Activity::Wrote(spec.enabled);
+        let unlisted = kong.in_conf && !spec.enabled;
         return Some(if unlisted {
-            Fact::Unlisted { by_rollback: false }
+            Effect::Unlisted { by_rollback: false }
         } else {
-            Fact::Nothing
+            Effect::Nothing
         });
     }
-    let drained = !kong.old || setup.is(Mutant::OldWorkersIgnored);
-    let needed = kong.conf || kong.prepared || kong.loaded || proven || !drained;
-    if spec.staged || spec.enabled || !machine.files || needed {
+
+    // The files stay while anything may need them (I1).
+    let is_drained = !kong.old_workers || setup.has_mutant(Mutant::OldWorkersIgnored);
+    let are_files_needed = kong.in_conf || kong.prepared || kong.loaded || proven || !is_drained;
+    if spec.staged || spec.enabled || !machine.has_files || are_files_needed {
         return None;
     }
-    machine.files = false;
-    Some(Fact::Deleted)
+    machine.has_files = false;
+    Some(Effect::Deleted)
 }
 
-/// Follows a spec, unless it is older than the present one (`None`). Returns the violated invariant if the generation
-/// fell or the specs conflict.
-pub fn follow(setup: &Setup, machine: &mut Machine, spec: Spec) -> Option<Option<Law>> {
-    let present = machine.disk.spec;
-    let slack = u8::from(setup.is(Mutant::FenceOffByOne));
-    if spec.generation + slack < present.generation || spec == present {
-        return None;
+/// Follows a spec, unless it is older than the current one. Checks I8: the generation never falls,
+/// and two specs of one generation are equal.
+pub fn follow_spec(setup: &Setup, machine: &mut Machine, spec: Spec) -> SpecOutcome {
+    let current = machine.disk.spec;
+    let slack = u8::from(setup.has_mutant(Mutant::FenceOffByOne));
+    if spec.generation + slack < current.generation || spec == current {
+        return SpecOutcome::Ignored;
     }
-    let conflict = spec.generation == present.generation && !spec.asks_as(&present);
-    let fell = spec.generation < machine.highest;
+    let conflicts = spec.generation == current.generation && !spec.has_same_content(&current);
+    let went_back = spec.generation < machine.highest_generation;
     machine.disk.spec = spec;
-    machine.highest = machine.highest.max(spec.generation);
-    if !setup.is(Mutant::FenceOffByOne) && !setup.is(Mutant::FenceForgotten) {
-        // Specs that the agent would reject need not stay on the way.
+    machine.highest_generation = machine.highest_generation.max(spec.generation);
+    if !setup.has_mutant(Mutant::FenceOffByOne) && !setup.has_mutant(Mutant::FenceForgotten) {
+        // The agent would reject older specs. Dropping them now saves states.
         for slot in machine
-            .down
+            .specs_in_flight
             .iter_mut()
-            .filter(|s| s.is_some_and(|s| s.generation < spec.generation))
+            .filter(|queued| queued.is_some_and(|queued| queued.generation < spec.generation))
         {
             *slot = None;
         }
     }
-    Some((conflict || fell).then_some(Law::I8))
+    if conflicts || went_back {
+        SpecOutcome::Violates(Invariant::I8)
+    } else {
+        SpecOutcome::Followed
+    }
 }
 
 /// Begins a scan, which sees the entities of this moment. Returns whether it began.
 pub fn begin_scan(setup: &Setup, machine: &mut Machine, entities: Mask) -> bool {
-    let Some(task) = machine
-        .disk
-        .spec
-        .task
-        .filter(|_| machine.lease && machine.scan.is_none())
-    else {
+    let Some(task) = machine.disk.spec.task else {
         return false;
     };
-    let known = machine
-        .task
-        .is_some_and(|t| t.grant == task.grant && t.found == entities && t.same >= SCANS);
-    if known && !setup.is(Mutant::FenceByArrival) {
+    if !machine.has_lease || machine.scan.is_some() {
+        return false;
+    }
+    let is_settled = machine.task.is_some_and(|report| {
+        report.grant == task.grant
+            && report.found == entities
+            && report.clean_scans >= REQUIRED_CLEAN_SCANS
+    });
+    if is_settled && !setup.has_mutant(Mutant::FenceByArrival) {
         // Another scan would have the same result.
         return false;
     }
-    let due = match task.back {
-        true => task.entities & !entities,
-        false if setup.is(Mutant::DeleteByName) => entities,
-        false => entities & task.entities,
+
+    let todo = if task.recreates {
+        task.entities & !entities
+    } else if setup.has_mutant(Mutant::DeleteByName) {
+        entities
+    } else {
+        entities & task.entities
     };
-    let grant = task.grant;
-    let back = task.back;
-    let wanted = task.entities;
     machine.scan = Some(Scan {
-        grant,
+        grant: task.grant,
         found: entities,
-        todo: due,
-        back,
-        wanted,
+        todo,
+        recreates: task.recreates,
+        recorded: task.entities,
     });
     true
 }
 
 /// Makes one request of a scan: deletes or re-creates an entity. After the last request the scan is complete. Returns
 /// the deleted entity, or 0.
-pub fn work(setup: &Setup, machine: &mut Machine, entities: &mut Mask) -> Option<Mask> {
-    let scan = machine.scan.as_mut().filter(|_| machine.lease)?;
-    if scan.todo != 0 {
-        let one = lowest(scan.todo);
-        scan.todo &= !one;
-        let deleted = !scan.back && *entities & one != 0;
-        if scan.back && !machine.kong.loaded {
+pub fn continue_scan(setup: &Setup, machine: &mut Machine, entities: &mut Mask) -> Option<Mask> {
+    if !machine.has_lease {
+        return None;
+    }
+    let scan = machine.scan.as_mut()?;
+    if scan.todo == 0 {
+        let scan = machine.scan.take()?;
+        report_scan(setup, machine, scan);
+        return Some(0);
+    }
+
+    let entity = lowest(scan.todo);
+    scan.todo &= !entity;
+    if scan.recreates {
+        // Kong accepts only entities of plugins that it has loaded.
+        if !machine.kong.loaded {
             return None;
         }
-        *entities = if scan.back {
-            *entities | one
-        } else {
-            *entities & !one
-        };
-        return Some(if deleted { one } else { 0 });
+        *entities |= entity;
+        return Some(0);
     }
-    let Scan {
-        grant,
-        found,
-        back,
-        wanted,
-        ..
-    } = *scan;
-    machine.scan = None;
-    let before = machine.task.filter(|t| t.grant == grant);
-    let as_wanted = if back {
-        found & wanted == wanted
+    let deleted = *entities & entity;
+    *entities &= !entity;
+    Some(deleted)
+}
+
+/// Puts the result of a complete scan into the agent's report.
+fn report_scan(setup: &Setup, machine: &mut Machine, scan: Scan) {
+    let previous = machine.task.filter(|report| report.grant == scan.grant);
+    let is_clean = if scan.recreates {
+        is_subset(scan.recorded, scan.found)
     } else {
-        found == 0
+        scan.found == 0
     };
-    let same = if as_wanted {
-        before.map_or(1, |t| (t.same + 1).min(SCANS))
+    let clean_scans = if is_clean {
+        previous.map_or(1, |report| {
+            (report.clean_scans + 1).min(REQUIRED_CLEAN_SCANS)
+        })
     } else {
         0
     };
-    let turn = setup.is(Mutant::FenceByArrival) && !machine.task.is_some_and(|t| t.turn);
+    let parity = setup.has_mutant(Mutant::FenceByArrival)
+        && !machine.task.is_some_and(|report| report.parity);
     machine.task = Some(TaskReport {
-        grant,
-        found,
-        same,
-        turn,
+        grant: scan.grant,
+        found: scan.found,
+        clean_scans,
+        parity,
     });
-    Some(0)
 }
 
 /// Whether an entity can be created through this node. An Admin API accepts only plugins that its Kong has loaded.
-pub fn accepts(machine: &Machine, admins: Mask, node: usize) -> bool {
+pub fn accepts_entities(machine: &Machine, admins: Mask, node: usize) -> bool {
     has(admins, node) && machine.kong.loaded
 }

@@ -1,20 +1,25 @@
-//! The model's `apply`. It has every guard of the product in the same place, and the planted bugs.
+//! The model's state machine: applies a committed command to the replicated state.
+//!
+//! A command may be committed long after it was proposed, so *guards* check it against the current
+//! state. The model has every guard of the product's `apply`, and a [`Mutant`] switches one off.
+//! This file handles nodes and the start of an operation.
 
 mod progress;
 pub mod way;
 
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
 use crate::command::Command;
-use crate::mask::{Mask, bit, has};
+use crate::mask::{Mask, bit, has, is_subset};
 use crate::setup::{Mutant, Setup};
 
 /// The command was rejected and changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejected;
 
-type Applied = Result<(), Rejected>;
+type ApplyResult = Result<(), Rejected>;
 
-fn guard(holds: bool) -> Applied {
+/// Rejects the command unless the condition holds.
+fn guard(holds: bool) -> ApplyResult {
     if holds { Ok(()) } else { Err(Rejected) }
 }
 
@@ -22,7 +27,7 @@ fn guard(holds: bool) -> Applied {
 ///
 /// # Errors
 /// [`Rejected`]; the state is unchanged.
-pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> Applied {
+pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> ApplyResult {
     match command {
         Command::Register { node, boot } => register(setup, cluster, *node, *boot),
         Command::Decommission { node } => decommission(cluster, *node),
@@ -39,7 +44,7 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> Applied
             step,
             verified,
             failed,
-        } => progress::settle(setup, cluster, *operation, *step, (*verified, *failed)),
+        } => progress::settle(setup, cluster, *operation, *step, *verified, *failed),
         Command::Advance { operation, from } => {
             progress::advance(setup, cluster, *operation, *from)
         }
@@ -56,9 +61,9 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> Applied
         Command::Reroute {
             operation,
             from,
-            back,
+            is_rollback,
             steps,
-        } => way::reroute(setup, cluster, *operation, *from, *back, steps),
+        } => way::reroute(setup, cluster, *operation, *from, *is_rollback, steps),
         Command::Abort {
             operation,
             from,
@@ -68,29 +73,33 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> Applied
     }
 }
 
-fn register(setup: &Setup, cluster: &mut Cluster, node: usize, boot: u8) -> Applied {
-    let known = cluster.boots[node];
-    let unchecked = setup.is(Mutant::NoIncarnationCheck);
-    guard(unchecked || (boot >= known && !has(cluster.gone, node)))?;
+fn register(setup: &Setup, cluster: &mut Cluster, node: usize, boot: u8) -> ApplyResult {
+    let known_boot = cluster.boots[node];
+    if !setup.has_mutant(Mutant::NoIncarnationCheck) {
+        guard(boot >= known_boot)?;
+        guard(!has(cluster.gone, node))?;
+    }
+
     cluster.boots[node] = boot;
-    if known == 0 {
+    let is_new = known_boot == 0;
+    if is_new {
         cluster.generation += 1;
-        if let Some(live) = cluster.lock.and_then(|id| cluster.operations.get_mut(id)) {
-            include(setup, live, node);
+        if let Some(operation) = cluster.running_operation_mut() {
+            add_to_open_steps(setup, operation, node);
         }
     }
     Ok(())
 }
 
 /// Adds a node that joins during an operation to the operation's open steps.
-fn include(setup: &Setup, operation: &mut Operation, node: usize) {
-    let named = operation
+fn add_to_open_steps(setup: &Setup, operation: &mut Operation, node: usize) {
+    let is_included = operation
         .steps
         .iter()
-        .any(|s| !s.is_over() && has(s.members, node));
+        .any(|step| !step.is_over() && has(step.members, node));
     let kinds: &[StepKind] = match operation.kind {
-        _ if named || setup.is(Mutant::FrozenMembers) => &[],
-        Kind::Remove if setup.is(Mutant::JoinerStraightToActive) => &[],
+        _ if is_included || setup.has_mutant(Mutant::FrozenMembers) => &[],
+        Kind::Remove if setup.has_mutant(Mutant::JoinerStraightToActive) => &[],
         Kind::Install => &[StepKind::Enable],
         Kind::Remove => &[StepKind::Disable, StepKind::Purge],
     };
@@ -99,7 +108,7 @@ fn include(setup: &Setup, operation: &mut Operation, node: usize) {
             .steps
             .iter_mut()
             .rev()
-            .find(|s| s.kind == *kind && !s.is_over())
+            .find(|step| step.kind == *kind && !step.is_over())
         {
             step.members |= bit(node);
         }
@@ -107,38 +116,38 @@ fn include(setup: &Setup, operation: &mut Operation, node: usize) {
 }
 
 /// Removes the node from the group for good. Nothing waits for it any more.
-fn decommission(cluster: &mut Cluster, node: usize) -> Applied {
-    may_go(cluster, node)?;
+fn decommission(cluster: &mut Cluster, node: usize) -> ApplyResult {
+    ensure_not_last_node(cluster, node)?;
     remove(cluster, node);
     Ok(())
 }
 
 /// Marks the node as leaving. Nothing waits for it, and its spec tells it to remove everything.
-fn leave(cluster: &mut Cluster, node: usize) -> Applied {
-    guard(cluster.leaving[node] == 0)?;
-    may_go(cluster, node)?;
+fn leave(cluster: &mut Cluster, node: usize) -> ApplyResult {
+    guard(!cluster.is_leaving(node))?;
+    ensure_not_last_node(cluster, node)?;
     cluster.generation += 1;
     cluster.leaving[node] = cluster.generation;
-    release(cluster, node);
+    stop_waiting_for(cluster, node);
     Ok(())
 }
 
-fn forget(cluster: &mut Cluster, node: usize) -> Applied {
-    guard(cluster.boots[node] != 0 && cluster.leaving[node] != 0)?;
+fn forget(cluster: &mut Cluster, node: usize) -> ApplyResult {
+    guard(cluster.is_registered(node))?;
+    guard(cluster.is_leaving(node))?;
     remove(cluster, node);
     Ok(())
 }
 
 /// Rejects the command if this is the last node of the running operation.
-fn may_go(cluster: &Cluster, node: usize) -> Applied {
-    guard(cluster.boots[node] != 0)?;
-    let rest = cluster.staying() & !bit(node);
-    let ends = |o: &Operation| o.phase == Phase::RollingBack || o.is_past_return();
-    guard(
-        cluster
-            .live()
-            .is_none_or(|(_, o)| ends(o) || !has(o.members(), node) || o.members() & rest != 0),
-    )
+fn ensure_not_last_node(cluster: &Cluster, node: usize) -> ApplyResult {
+    guard(cluster.is_registered(node))?;
+    let Some((_, operation)) = cluster.running_operation() else {
+        return Ok(());
+    };
+    let is_ending = operation.phase == Phase::RollingBack || operation.is_irreversible();
+    let other_members = operation.members() & cluster.staying() & !bit(node);
+    guard(is_ending || !has(operation.members(), node) || other_members != 0)
 }
 
 fn remove(cluster: &mut Cluster, node: usize) {
@@ -146,47 +155,57 @@ fn remove(cluster: &mut Cluster, node: usize) {
     cluster.leaving[node] = 0;
     cluster.gone |= bit(node);
     cluster.generation += 1;
-    release(cluster, node);
-    if let Some(live) = cluster.lock.and_then(|id| cluster.operations.get_mut(id)) {
-        live.steps
-            .iter_mut()
-            .filter(|s| !s.is_over())
-            .for_each(|step| step.members &= !bit(node));
+    stop_waiting_for(cluster, node);
+    if let Some(operation) = cluster.running_operation_mut() {
+        for step in operation.open_steps_mut() {
+            step.members &= !bit(node);
+        }
     }
 }
 
-/// Removes the node from all open barriers.
-fn release(cluster: &mut Cluster, node: usize) {
-    if let Some(live) = cluster.lock.and_then(|id| cluster.operations.get_mut(id)) {
-        let waited_for = live.current().is_some_and(|s| has(s.members, node));
-        for step in live.steps.iter_mut().filter(|s| !s.is_over()) {
-            step.members &= !bit(node) | step.verified;
+/// Removes the node from the open steps, except from those in which it is verified already.
+fn stop_waiting_for(cluster: &mut Cluster, node: usize) {
+    let generation = cluster.generation;
+    let Some(operation) = cluster.running_operation_mut() else {
+        return;
+    };
+    let was_in_current_step = operation
+        .current_step()
+        .is_some_and(|step| has(step.members, node));
+    for step in operation.open_steps_mut() {
+        if !has(step.verified, node) {
+            step.members &= !bit(node);
         }
-        let dropped = live
-            .current()
-            .is_some_and(|s| s.kind == StepKind::Disable && s.open() == 0);
-        if let Some(applier) = live.applier.as_mut().filter(|_| waited_for && dropped) {
-            // Until now, users could configure the plugin through this node.
-            applier.grant = cluster.generation;
-        }
+    }
+
+    let all_disabled = operation
+        .current_step()
+        .is_some_and(|step| step.kind == StepKind::Disable && step.unsettled() == 0);
+    if was_in_current_step
+        && all_disabled
+        && let Some(applier) = &mut operation.applier
+    {
+        // Until now, users could configure the plugin through this node. A new grant asks the
+        // applier for a new scan.
+        applier.grant = generation;
     }
 }
 
 /// Removes nodes that have left from steps that were expanded before.
-fn leave_out(setup: &Setup, staying: Mask, operation: &mut Operation) {
-    if !setup.is(Mutant::LeaverAskedAgain) {
-        operation
-            .steps
-            .iter_mut()
-            .filter(|s| !s.is_over())
-            .for_each(|step| step.members &= staying);
+fn drop_departed_nodes(setup: &Setup, staying: Mask, operation: &mut Operation) {
+    if !setup.has_mutant(Mutant::LeaverAskedAgain) {
+        for step in operation.open_steps_mut() {
+            step.members &= staying;
+        }
     }
 }
 
-fn start(setup: &Setup, cluster: &mut Cluster, kind: Kind, steps: &[Step]) -> Applied {
+fn start(setup: &Setup, cluster: &mut Cluster, kind: Kind, steps: &[Step]) -> ApplyResult {
     guard(cluster.lock.is_none())?;
     guard(cluster.installed == (kind == Kind::Remove))?;
-    guard(steps.iter().all(|s| s.members & !cluster.registered() == 0))?;
+    let registered = cluster.registered();
+    guard(steps.iter().all(|step| is_subset(step.members, registered)))?;
+
     let mut operation = Operation {
         kind,
         phase: Phase::Progressing,
@@ -197,10 +216,11 @@ fn start(setup: &Setup, cluster: &mut Cluster, kind: Kind, steps: &[Step]) -> Ap
         appliers: 0,
         recorded: 0,
     };
+    // Nodes may have joined or left since the proposer expanded the steps.
     for node in crate::mask::nodes(cluster.staying()) {
-        include(setup, &mut operation, node);
+        add_to_open_steps(setup, &mut operation, node);
     }
-    leave_out(setup, cluster.staying(), &mut operation);
+    drop_departed_nodes(setup, cluster.staying(), &mut operation);
     cluster.lock = Some(cluster.operations.len());
     cluster.operations.push(operation);
     Ok(())

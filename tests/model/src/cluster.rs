@@ -1,8 +1,11 @@
-//! The replicated state after the whole log.
+//! The model's replicated state: the nodes of one group, and the operations on one plugin.
+//!
+//! An operation is a list of steps with a cursor. A node performs a step once it is *dispatched*,
+//! which gives it a *grant*: the generation at that moment. Grants start at 1, so 0 means "none".
 
 use std::fmt;
 
-use crate::mask::{Mask, NODES, bit, has, nodes};
+use crate::mask::{Mask, NODES, has, nodes, nodes_where};
 
 /// The replicated state, with one group and one plugin that has one release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -11,7 +14,7 @@ pub struct Cluster {
     pub generation: u8,
     /// Nodes with an Admin API, as their agents reported when they registered.
     pub admins: Mask,
-    /// The registered start of each node's agent; 0 if the node is not registered.
+    /// The number of the agent's start that each node has registered; 0 if it is not registered.
     pub boots: [u8; NODES],
     /// Nodes that were decommissioned.
     pub gone: Mask,
@@ -19,8 +22,8 @@ pub struct Cluster {
     pub leaving: [u8; NODES],
     /// Whether the plugin is installed, apart from a running operation.
     pub installed: bool,
-    /// The grant of that state.
-    pub rest: u8,
+    /// The grant in the specs of nodes that no running operation has dispatched.
+    pub idle_grant: u8,
     /// The operation that locks the plugin.
     pub lock: Option<usize>,
     pub operations: Vec<Operation>,
@@ -39,6 +42,7 @@ pub enum Phase {
     Succeeded,
     Failed,
     Aborted,
+    /// An aborted removal has restored the plugin and its entities.
     Compensated,
 }
 
@@ -54,6 +58,7 @@ pub struct Operation {
     pub phase: Phase,
     pub aborted: bool,
     pub steps: Vec<Step>,
+    /// The index of the current step; past the end once all steps are over.
     pub cursor: usize,
     pub applier: Option<Applier>,
     /// Nodes that have been the applier.
@@ -62,6 +67,7 @@ pub struct Operation {
     pub recorded: Mask,
 }
 
+/// The one node that may delete and re-create entities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Applier {
     pub node: usize,
@@ -70,20 +76,27 @@ pub struct Applier {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StepKind {
+    /// Puts the plugin's files on a node.
     Stage,
+    /// Makes Kong load the plugin.
     Enable,
+    /// Deletes the plugin's entities.
     Detach,
+    /// Makes Kong unload the plugin.
     Disable,
+    /// Deletes the plugin's files.
     Purge,
     /// Undoes `Enable` or `Disable`: restores what ran before the operation.
     Restore,
+    /// Undoes `Stage`.
     Unstage,
     /// Undoes `Detach`: re-creates the recorded entities with the same ids.
     Reattach,
 }
 
 impl StepKind {
-    pub fn waits_for_ever(self) -> bool {
+    /// Whether a node that fails in this step tries again, instead of failing the operation.
+    pub fn must_succeed(self) -> bool {
         !matches!(self, Self::Stage | Self::Enable)
     }
 
@@ -105,6 +118,7 @@ pub enum StepPhase {
 pub struct Step {
     pub kind: StepKind,
     pub phase: StepPhase,
+    /// The nodes that take part in the step.
     pub members: Mask,
     /// The grant under which each node acts; 0 if it was not dispatched.
     pub grants: [u8; NODES],
@@ -133,15 +147,13 @@ impl Step {
     }
 
     /// Nodes without a verdict.
-    pub fn open(&self) -> Mask {
+    pub fn unsettled(&self) -> Mask {
         self.members & !self.verified & !self.failed
     }
 
-    pub fn granted(&self) -> Mask {
-        nodes(self.members)
-            .filter(|n| self.grants[*n] != 0)
-            .map(bit)
-            .sum()
+    /// Nodes that were dispatched.
+    pub fn dispatched(&self) -> Mask {
+        self.members & nodes_where(|node| self.grants[node] != 0)
     }
 }
 
@@ -154,7 +166,7 @@ impl fmt::Debug for Step {
             self.kind,
             nodes(self.members).collect::<Vec<_>>()
         )?;
-        if self.phase == StepPhase::Pending && self.granted() == 0 {
+        if self.phase == StepPhase::Pending && self.dispatched() == 0 {
             return Ok(());
         }
         write!(f, " {:?} grants {:?}", self.phase, self.grants)?;
@@ -167,61 +179,78 @@ impl fmt::Debug for Step {
 }
 
 impl Operation {
-    pub fn current(&self) -> Option<&Step> {
+    pub fn current_step(&self) -> Option<&Step> {
         self.steps.get(self.cursor)
     }
 
+    /// The steps that are pending or running.
+    pub fn open_steps_mut(&mut self) -> impl Iterator<Item = &mut Step> {
+        self.steps.iter_mut().filter(|step| !step.is_over())
+    }
+
     /// Nodes that were dispatched in a step of one of these kinds.
-    pub fn touched(&self, kinds: &[StepKind]) -> Mask {
-        let steps = self.steps.iter().filter(|s| kinds.contains(&s.kind));
-        steps.fold(0, |all, step| all | step.granted())
+    pub fn dispatched_in(&self, kinds: &[StepKind]) -> Mask {
+        let steps = self.steps.iter().filter(|step| kinds.contains(&step.kind));
+        steps.fold(0, |all, step| all | step.dispatched())
     }
 
     pub fn members(&self) -> Mask {
         self.steps.iter().fold(0, |all, step| all | step.members)
     }
 
-    /// Whether the deletion of files has begun.
-    pub fn is_past_return(&self) -> bool {
+    /// Whether the deletion of files has begun. From then on, a removal cannot be aborted.
+    pub fn is_irreversible(&self) -> bool {
         self.steps
             .iter()
-            .any(|s| s.kind == StepKind::Purge && s.granted() != 0)
+            .any(|step| step.kind == StepKind::Purge && step.dispatched() != 0)
     }
 
     /// Whether the last step of this kind that began has succeeded.
-    pub fn passed(&self, kind: StepKind) -> bool {
+    pub fn has_passed(&self, kind: StepKind) -> bool {
         let last = self
             .steps
             .iter()
             .rev()
-            .find(|s| s.kind == kind && s.phase != StepPhase::Pending);
-        last.is_some_and(|s| s.phase == StepPhase::Done)
+            .find(|step| step.kind == kind && step.phase != StepPhase::Pending);
+        last.is_some_and(|step| step.phase == StepPhase::Done)
     }
 
+    /// Whether a removal has changed nothing yet.
     pub fn is_untouched(&self) -> bool {
-        self.recorded == 0 && self.touched(&[StepKind::Disable]) == 0
+        self.recorded == 0 && self.dispatched_in(&[StepKind::Disable]) == 0
     }
 }
 
 impl Cluster {
+    pub fn is_registered(&self, node: usize) -> bool {
+        self.boots[node] != 0
+    }
+
+    pub fn is_leaving(&self, node: usize) -> bool {
+        self.leaving[node] != 0
+    }
+
     pub fn registered(&self) -> Mask {
-        (0..NODES).filter(|n| self.boots[*n] != 0).map(bit).sum()
+        nodes_where(|node| self.is_registered(node))
     }
 
     /// Registered nodes that are not leaving.
     pub fn staying(&self) -> Mask {
-        nodes(self.registered())
-            .filter(|n| self.leaving[*n] == 0)
-            .map(bit)
-            .sum()
+        nodes_where(|node| self.is_registered(node) && !self.is_leaving(node))
     }
 
-    pub fn live(&self) -> Option<(usize, &Operation)> {
+    /// The operation that has the lock, with its id.
+    pub fn running_operation(&self) -> Option<(usize, &Operation)> {
         let id = self.lock?;
         Some((id, self.operations.get(id)?))
     }
 
+    pub fn running_operation_mut(&mut self) -> Option<&mut Operation> {
+        self.operations.get_mut(self.lock?)
+    }
+
+    /// Whether the node is registered and has an Admin API.
     pub fn is_admin(&self, node: usize) -> bool {
-        has(self.admins, node) && self.boots[node] != 0
+        has(self.admins, node) && self.is_registered(node)
     }
 }

@@ -1,13 +1,16 @@
-//! A model of how plugin configurations get into Kong: people change revisions, one node at a time writes them, and others
-//! change Kong too.
+//! A model of how a plugin configuration gets into Kong while others change Kong too.
 //!
-//! It has one configuration and two nodes. A value in Kong is the revision that wrote it, or [`OTHERS`].
+//! A user sets a new *revision*. The leader gives one of two nodes, the *applier*, the task to write
+//! it. That node compares Kong with the revision, asks the leader to confirm its task, and writes
+//! while its lease lasts. Once it reports that Kong has the revision, the revision is *applied*.
+//!
+//! The value in Kong is the number of the revision that wrote it, or [`FOREIGN_VALUE`].
 
 use stateright::{Model, Property};
 
 pub const NODES: usize = 2;
-/// The value that somebody else gave the configuration.
-const OTHERS: u8 = u8::MAX;
+/// The value in Kong after a change that did not come from kctl.
+const FOREIGN_VALUE: u8 = u8::MAX;
 
 /// A guard to leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +29,7 @@ pub enum Mutant {
     NeverDone,
 }
 
+/// The bounds of a run, and its planted bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
     /// Revisions that people set.
@@ -40,79 +44,91 @@ pub struct Setup {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Task {
+    /// Changes with each decision of the leader, so that outdated reports can be told apart.
     grant: u8,
     revision: u8,
+    /// False once the revision is applied.
     write: bool,
 }
 
+/// A write that an agent has decided on, but not made yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Round {
+struct PendingWrite {
     task: Task,
     confirmed: bool,
     /// The lease had a gap since the confirmation.
-    gap: bool,
+    lease_gap: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Node {
-    leased: bool,
+    has_lease: bool,
     /// The task in the newest spec that arrived.
     task: Option<Task>,
-    round: Option<Round>,
+    pending_write: Option<PendingWrite>,
     /// The task for which the agent found everything in Kong.
-    done: Option<Task>,
+    completed_task: Option<Task>,
 }
 
+/// The complete state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     revision: u8,
     applied: bool,
+    /// The applier's node and its grant.
     applier: Option<(usize, u8)>,
+    /// The number of grants so far.
     grants: u8,
-    /// What the leader heard last from each node.
-    heard: [Option<Task>; NODES],
+    /// The completed task in each node's latest report.
+    reports: [Option<Task>; NODES],
     nodes: [Node; NODES],
-    kong: u8,
+    kong_value: u8,
     /// Others changed Kong after the newest revision was applied.
-    kept: bool,
+    changed_since_applied: bool,
     /// Others changed Kong since the newest revision was set.
-    touched: bool,
+    changed_since_set: bool,
+    // How often each fault can still happen.
     changes: u8,
     silences: u8,
     restarts: u8,
-    broken: Option<Law>,
+    violation: Option<Invariant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Law {
+pub enum Invariant {
     /// What others change after a revision was applied stays until the next revision.
-    ChangesStay,
+    ForeignChangesStay,
     /// An older revision never replaces a newer one.
     NewestStays,
     /// A revision counts as applied only if Kong had it.
-    AppliedIsThere,
+    AppliedReachedKong,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    Set,
+    /// A user sets the next revision.
+    SetRevision,
+    /// The leader makes a node the applier.
     Assign(usize),
-    Conclude,
-    Deliver(usize),
-    Hear(usize),
+    /// The leader marks the revision as applied, if the applier has reported it.
+    MarkApplied,
+    DeliverSpec(usize),
+    DeliverReport(usize),
     /// A node is unreachable for longer than its lease, and another one may take over.
     Silence(usize),
-    Renew(usize),
+    RenewLease(usize),
+    /// An agent compares Kong with the revision of its task.
     Compare(usize),
+    /// An agent asks the leader whether it still has its task.
     Confirm(usize),
     Write(usize),
-    OthersChange,
+    ForeignChange,
     /// An agent starts again, and remembers only its spec.
     Restart(usize),
 }
 
 impl Setup {
-    fn is(&self, mutant: Mutant) -> bool {
+    fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 }
@@ -128,93 +144,55 @@ impl World {
         })
     }
 
-    fn grant(&mut self) -> u8 {
+    fn next_grant(&mut self) -> u8 {
         self.grants += 1;
         self.grants
     }
 
-    fn regrant(&mut self) {
+    fn renew_grant(&mut self) {
         if let Some((node, _)) = self.applier {
-            self.applier = Some((node, self.grant()));
+            self.applier = Some((node, self.next_grant()));
         }
     }
 
-    fn happen(&mut self, setup: &Setup, action: &Action) -> Option<()> {
+    /// Applies an event. `None` if the event is impossible now.
+    fn apply_action(&mut self, setup: &Setup, action: &Action) -> Option<()> {
         match *action {
-            Action::Set => {
+            Action::SetRevision => {
                 self.revision += 1;
-                (self.applied, self.kept, self.touched) = (false, false, false);
-                self.regrant();
+                self.applied = false;
+                self.changed_since_applied = false;
+                self.changed_since_set = false;
+                self.renew_grant();
             }
             Action::Assign(node) => {
-                let grant = self.grant();
+                let grant = self.next_grant();
                 self.applier = Some((node, grant));
             }
-            Action::Conclude => {
-                let (node, grant) = self.applier?;
-                let heard = self.heard[node]?;
-                let answers = heard.grant == grant || setup.is(Mutant::AnswerUnchecked);
-                if self.applied || !answers {
-                    return None;
-                }
-                self.applied = true;
-                if self.kong != self.revision && !self.touched {
-                    self.broken = Some(Law::AppliedIsThere);
-                }
-                if !setup.is(Mutant::SameGrant) {
-                    self.regrant();
-                }
-            }
-            Action::Deliver(node) => self.nodes[node].task = self.task(node),
-            Action::Hear(node) => self.heard[node] = self.nodes[node].done,
+            Action::MarkApplied => self.mark_applied(setup)?,
+            Action::DeliverSpec(node) => self.nodes[node].task = self.task(node),
+            Action::DeliverReport(node) => self.reports[node] = self.nodes[node].completed_task,
             Action::Silence(node) => {
                 self.silences -= 1;
-                self.nodes[node].leased = false;
-                if let Some(round) = &mut self.nodes[node].round {
-                    round.gap = true;
+                self.nodes[node].has_lease = false;
+                if let Some(pending_write) = &mut self.nodes[node].pending_write {
+                    pending_write.lease_gap = true;
                 }
             }
-            Action::Renew(node) => {
-                self.nodes[node].leased = true;
+            Action::RenewLease(node) => {
+                self.nodes[node].has_lease = true;
                 // A stream begins with the agent's present report.
-                self.heard[node] = self.nodes[node].done;
+                self.reports[node] = self.nodes[node].completed_task;
             }
-            Action::Compare(node) => {
-                let task = self.nodes[node].task?;
-                let is_done = self.nodes[node].done == Some(task) && !setup.is(Mutant::NeverDone);
-                if !task.write || is_done {
-                    return None;
-                }
-                if self.kong == task.revision {
-                    self.nodes[node].done = Some(task);
-                } else {
-                    let confirmed = setup.is(Mutant::Unconfirmed);
-                    self.nodes[node].round = Some(Round {
-                        task,
-                        confirmed,
-                        gap: false,
-                    });
-                }
-            }
+            Action::Compare(node) => self.compare(setup, node)?,
             Action::Confirm(node) => {
-                let round = self.nodes[node].round.as_mut()?;
-                round.confirmed = true;
-                if self.applier != Some((node, round.task.grant)) {
-                    self.nodes[node].round = None;
+                let pending_write = self.nodes[node].pending_write.as_mut()?;
+                pending_write.confirmed = true;
+                if self.applier != Some((node, pending_write.task.grant)) {
+                    self.nodes[node].pending_write = None;
                 }
             }
-            Action::Write(node) => {
-                let round = self.nodes[node].round.take()?;
-                if !self.nodes[node].leased || (round.gap && !setup.is(Mutant::GapIgnored)) {
-                    return Some(());
-                }
-                if self.kept {
-                    self.broken = Some(Law::ChangesStay);
-                } else if self.kong != OTHERS && self.kong > round.task.revision {
-                    self.broken = Some(Law::NewestStays);
-                }
-                self.kong = round.task.revision;
-            }
+            Action::Write(node) => self.write(setup, node)?,
             Action::Restart(node) => {
                 self.restarts -= 1;
                 let task = self.nodes[node].task;
@@ -223,13 +201,82 @@ impl World {
                     ..Node::default()
                 };
             }
-            Action::OthersChange => {
+            Action::ForeignChange => {
                 self.changes -= 1;
-                self.kong = OTHERS;
-                (self.touched, self.kept) = (true, self.applied);
+                self.kong_value = FOREIGN_VALUE;
+                self.changed_since_set = true;
+                self.changed_since_applied = self.applied;
             }
         }
         Some(())
+    }
+
+    fn mark_applied(&mut self, setup: &Setup) -> Option<()> {
+        let (node, grant) = self.applier?;
+        let report = self.reports[node]?;
+        let is_current = report.grant == grant || setup.has_mutant(Mutant::AnswerUnchecked);
+        if self.applied || !is_current {
+            return None;
+        }
+
+        self.applied = true;
+        if self.kong_value != self.revision && !self.changed_since_set {
+            self.violation = Some(Invariant::AppliedReachedKong);
+        }
+        // With a new grant, the leader no longer confirms a write for the former task.
+        if !setup.has_mutant(Mutant::SameGrant) {
+            self.renew_grant();
+        }
+        Some(())
+    }
+
+    fn compare(&mut self, setup: &Setup, node: usize) -> Option<()> {
+        let node = &mut self.nodes[node];
+        let task = node.task?;
+        let is_done = node.completed_task == Some(task) && !setup.has_mutant(Mutant::NeverDone);
+        if !task.write || is_done {
+            return None;
+        }
+
+        if self.kong_value == task.revision {
+            node.completed_task = Some(task);
+        } else {
+            node.pending_write = Some(PendingWrite {
+                task,
+                confirmed: setup.has_mutant(Mutant::Unconfirmed),
+                lease_gap: false,
+            });
+        }
+        Some(())
+    }
+
+    fn write(&mut self, setup: &Setup, node: usize) -> Option<()> {
+        let pending_write = self.nodes[node].pending_write.take()?;
+        // Another node may have taken over while this one had no lease, so it drops the write.
+        let had_gap = pending_write.lease_gap && !setup.has_mutant(Mutant::GapIgnored);
+        if !self.nodes[node].has_lease || had_gap {
+            return Some(());
+        }
+
+        if self.changed_since_applied {
+            self.violation = Some(Invariant::ForeignChangesStay);
+        } else if self.kong_value != FOREIGN_VALUE && self.kong_value > pending_write.task.revision
+        {
+            self.violation = Some(Invariant::NewestStays);
+        }
+        self.kong_value = pending_write.task.revision;
+        Some(())
+    }
+
+    fn can_assign(&self, setup: &Setup, node: usize) -> bool {
+        // The leader waits until the former applier's lease has ended.
+        let is_vacant = self.applier.is_none_or(|(former, _)| {
+            former != node
+                && (!self.nodes[former].has_lease || setup.has_mutant(Mutant::LeaseIgnored))
+        });
+        // The limit keeps the number of states finite. A revision takes up to two grants.
+        let max_grants = 2 * setup.revisions + 2;
+        self.revision > 0 && is_vacant && self.nodes[node].has_lease && self.grants < max_grants
     }
 }
 
@@ -243,56 +290,53 @@ impl Model for Setup {
             applied: true,
             applier: None,
             grants: 0,
-            heard: [None; NODES],
+            reports: [None; NODES],
             nodes: [Node {
-                leased: true,
+                has_lease: true,
                 ..Node::default()
             }; NODES],
-            kong: 0,
-            kept: false,
-            touched: false,
+            kong_value: 0,
+            changed_since_applied: false,
+            changed_since_set: false,
             changes: self.changes,
             silences: self.silences,
             restarts: self.restarts,
-            broken: None,
+            violation: None,
         }]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        if world.broken.is_some() {
+        if world.violation.is_some() {
             return;
         }
         if world.revision < self.revisions {
-            actions.push(Action::Set);
+            actions.push(Action::SetRevision);
         }
         if world.changes > 0 {
-            actions.push(Action::OthersChange);
+            actions.push(Action::ForeignChange);
         }
-        actions.push(Action::Conclude);
+        actions.push(Action::MarkApplied);
         for node in 0..NODES {
-            // The leader waits until the former node's lease has ended.
-            let is_free = world.applier.is_none_or(|(former, _)| {
-                former != node && (!world.nodes[former].leased || self.is(Mutant::LeaseIgnored))
-            });
-            if world.revision > 0
-                && is_free
-                && world.nodes[node].leased
-                && world.grants < 2 * self.revisions + 2
-            {
+            if world.can_assign(self, node) {
                 actions.push(Action::Assign(node));
             }
-            actions.extend([Action::Deliver(node), Action::Hear(node)]);
+            actions.extend([Action::DeliverSpec(node), Action::DeliverReport(node)]);
             if world.restarts > 0 {
                 actions.push(Action::Restart(node));
             }
-            match (&world.nodes[node].round, world.nodes[node].leased) {
-                (Some(round), _) if round.confirmed => actions.push(Action::Write(node)),
+            match (
+                &world.nodes[node].pending_write,
+                world.nodes[node].has_lease,
+            ) {
+                (Some(pending_write), _) if pending_write.confirmed => {
+                    actions.push(Action::Write(node))
+                }
                 (Some(_), _) => actions.push(Action::Confirm(node)),
                 (None, true) => actions.push(Action::Compare(node)),
                 (None, false) => {}
             }
-            if !world.nodes[node].leased {
-                actions.push(Action::Renew(node));
+            if !world.nodes[node].has_lease {
+                actions.push(Action::RenewLease(node));
             } else if world.silences > 0 {
                 actions.push(Action::Silence(node));
             }
@@ -301,24 +345,29 @@ impl Model for Setup {
 
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
         let mut next = world.clone();
-        next.happen(self, &action)?;
+        next.apply_action(self, &action)?;
         (next != *world).then_some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("changes stay", |_, w: &World| {
-                w.broken != Some(Law::ChangesStay)
+            Property::always("changes stay", |_, world: &World| {
+                world.violation != Some(Invariant::ForeignChangesStay)
             }),
-            Property::always("the newest stays", |_, w: &World| {
-                w.broken != Some(Law::NewestStays)
+            Property::always("the newest stays", |_, world: &World| {
+                world.violation != Some(Invariant::NewestStays)
             }),
-            Property::always("applied is there", |_, w: &World| {
-                w.broken != Some(Law::AppliedIsThere)
+            Property::always("applied is there", |_, world: &World| {
+                world.violation != Some(Invariant::AppliedReachedKong)
             }),
-            Property::sometimes("the last revision is applied", |s: &Self, w: &World| {
-                w.revision == s.revisions && w.applied && w.kong == w.revision
-            }),
+            Property::sometimes(
+                "the last revision is applied",
+                |setup: &Self, world: &World| {
+                    world.revision == setup.revisions
+                        && world.applied
+                        && world.kong_value == world.revision
+                },
+            ),
         ]
     }
 }

@@ -1,5 +1,10 @@
-//! A model of ephemeral nodes: pods start, say goodbye, fall silent, are forgotten and return, while a plugin is installed and
-//! removed in two waves each. [`leader`] has the decisions; this file has the pods, the events and the invariants.
+//! A model of ephemeral nodes, which come and go while a plugin is installed and removed.
+//!
+//! A *pod* is a running Kong with its agent. Pods start under a few node names, lose their
+//! connection, and end. An ending pod sends a *goodbye*, which asks the leader to forget its node.
+//! Each operation has two waves: one node, then the rest.
+//!
+//! [`leader`] has the decisions; this file has the pods, the events and the invariants.
 //!
 //! The main model covers what happens within a node, and entities. Here a node has the plugin or not, and no release fails.
 
@@ -8,20 +13,21 @@ mod leader;
 use stateright::{Model, Property};
 
 use crate::cluster::Kind;
-use crate::mask::{Mask, NODES, bit, nodes};
-use leader::{Cluster, Command, Report, Spec, Start};
+use crate::mask::{Mask, NODES, bit, is_subset, nodes};
+use leader::{Cluster, Command, Report, Spec, Start, WAVES};
 
-/// No wave of an install passes unless a node that is still there has proved the release, in this wave if others wait.
+/// A wave of an install passes only if a node that is still present has proved the release. While
+/// other nodes wait, that proof must come from this wave.
 pub const PROOF: &str = "proof";
 /// An operation names every silent node that it has not reached.
 pub const NAMED: &str = "named";
-/// A goodbye, or a decision about silence, removes no later start.
+/// A goodbye, or a decision about silence, never removes an agent that has started since.
 pub const GOODBYE: &str = "goodbye";
 /// When nothing is left to do, every pod that can be reached has the plugin exactly if the group has it.
 pub const EXACT: &str = "exact";
 /// When nothing is left to do and a pod can be reached, no operation runs.
 pub const ENDS: &str = "ends";
-pub const LAWS: [&str; 5] = [PROOF, NAMED, GOODBYE, EXACT, ENDS];
+pub const INVARIANTS: [&str; 5] = [PROOF, NAMED, GOODBYE, EXACT, ENDS];
 /// States that must be reached; otherwise a run proves nothing.
 pub const GOALS: [&str; 4] = [
     "all done",
@@ -41,6 +47,7 @@ pub enum Mutant {
     GoneNodeStays,
     /// A node that arrives takes no part in the running operation.
     ArrivalSkipsOperation,
+    /// An operation does not name the silent nodes that it missed.
     SilentNodeUnnamed,
     /// A node that arrives keeps a plugin that the group lacks.
     ReturnerKeepsRemoved,
@@ -48,6 +55,7 @@ pub enum Mutant {
     KnownKeepsRemoved,
     /// An agent mentions only the files that it has, not those that its spec lets it fetch.
     SpecUnmentioned,
+    /// The goodbye of a former pod removes its successor.
     StaleGoodbyeCounts,
     /// A verdict on a former node counts for the one that has its name now.
     FormerVerdictCounts,
@@ -57,17 +65,18 @@ pub enum Mutant {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// The pods that run at the beginning, and the names that pods may have.
+    /// The pods that run at the beginning.
     pub running: Mask,
+    /// The node names that pods may have.
     pub names: Mask,
     /// Requests of users, in this order. The plugin is installed at the beginning if the first one removes it.
-    pub asks: &'static [Kind],
+    pub requests: &'static [Kind],
     pub budget: Budget,
     pub mutant: Option<Mutant>,
 }
 
 impl Setup {
-    fn is(&self, mutant: Mutant) -> bool {
+    fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 }
@@ -82,11 +91,12 @@ pub struct Budget {
     /// A pod loses its connection and goes on serving.
     pub cuts: u8,
     /// A proposal of the leader is committed after later ones, or never.
-    pub late: u8,
+    pub delayed: u8,
 }
 
+/// Whether a pod runs, and how it is connected to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-enum Link {
+enum PodState {
     #[default]
     Ended,
     Cut,
@@ -97,12 +107,13 @@ enum Link {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Pod {
     start: Start,
-    link: Link,
+    state: PodState,
     /// The newest spec from a session.
     spec: Option<Spec>,
     has_plugin: bool,
 }
 
+/// The complete state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     cluster: Cluster,
@@ -110,23 +121,28 @@ pub struct World {
     pods: [Pod; NODES],
     /// The newest goodbye on its way, for each name.
     goodbyes: [Option<Start>; NODES],
-    late: Option<Command>,
-    asked: usize,
+    /// A proposal that is not committed yet.
+    delayed: Option<Command>,
+    requests_made: usize,
     budget: Budget,
     /// The nodes that proved each wave of the running operation themselves, since they arrived.
-    proved: [Mask; 2],
-    broken: Option<&'static str>,
+    proved: [Mask; WAVES],
+    violation: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    Ask(Kind),
+    /// A user starts an operation.
+    Request(Kind),
     /// The leader proposes a command, which is committed at once.
-    Lead(Command),
-    Late(Command),
-    Land,
+    Propose(Command),
+    /// The leader proposes a command, which may be committed later.
+    Delay(Command),
+    CommitDelayed,
+    /// A pod's agent opens a session.
     Hello(usize),
-    Deliver(usize),
+    DeliverSpec(usize),
+    /// A pod installs or removes the plugin, as its spec says.
     Act(usize),
     Report(usize),
     Goodbye(usize),
@@ -135,109 +151,113 @@ pub enum Action {
         node: usize,
         has_plugin: bool,
     },
+    /// The container of a pod starts again, with its disk.
     Restart {
         node: usize,
         has_plugin: bool,
     },
     Stop(usize),
     Cut(usize),
-    Return(usize),
+    Reconnect(usize),
 }
 
 impl World {
     /// The events that happen sooner or later, without a person or a fault.
-    fn due(&self, setup: &Setup) -> Vec<Action> {
-        let mut due: Vec<_> = self
+    fn inevitable_actions(&self, setup: &Setup) -> Vec<Action> {
+        let mut actions: Vec<_> = self
             .cluster
             .plan(setup, &self.reports)
             .into_iter()
-            .map(Action::Lead)
+            .map(Action::Propose)
             .collect();
         for (node, pod) in self.pods.iter().enumerate() {
-            if pod.link != Link::Connected {
-                due.extend(self.cluster.expire(node).map(Action::Lead));
+            if pod.state != PodState::Connected {
+                actions.extend(self.cluster.command_for_silence(node).map(Action::Propose));
             }
-            match pod.link {
-                Link::Ended => {}
-                Link::Cut => due.push(Action::Act(node)),
-                Link::Connecting => due.extend([Action::Act(node), Action::Hello(node)]),
-                Link::Connected => due.extend([
+            match pod.state {
+                PodState::Ended => {}
+                PodState::Cut => actions.push(Action::Act(node)),
+                PodState::Connecting => actions.extend([Action::Act(node), Action::Hello(node)]),
+                PodState::Connected => actions.extend([
                     Action::Act(node),
-                    Action::Deliver(node),
+                    Action::DeliverSpec(node),
                     Action::Report(node),
                 ]),
             }
         }
-        due
+        actions
     }
 
     /// The events that may happen or not.
-    fn possible(&self, setup: &Setup, actions: &mut Vec<Action>) {
-        actions.extend(
-            setup
-                .asks
-                .get(self.asked)
-                .filter(|_| self.cluster.operation.is_none())
-                .copied()
-                .map(Action::Ask),
-        );
-        actions.extend(self.late.map(|_| Action::Land));
+    fn add_optional_actions(&self, setup: &Setup, actions: &mut Vec<Action>) {
+        if self.cluster.operation.is_none()
+            && let Some(kind) = setup.requests.get(self.requests_made)
+        {
+            actions.push(Action::Request(*kind));
+        }
+        if self.delayed.is_some() {
+            actions.push(Action::CommitDelayed);
+        }
 
         for node in nodes(setup.names) {
             let pod = &self.pods[node];
             let budget = self.budget;
-            actions.extend(self.goodbyes[node].map(|_| Action::Goodbye(node)));
-            actions.extend((pod.link == Link::Cut).then_some(Action::Return(node)));
-            actions.extend(
-                (pod.link == Link::Connected && budget.cuts > 0).then_some(Action::Cut(node)),
-            );
-            actions.extend(
-                (pod.link != Link::Ended && budget.stops > 0).then_some(Action::Stop(node)),
-            );
+            if self.goodbyes[node].is_some() {
+                actions.push(Action::Goodbye(node));
+            }
+            if pod.state == PodState::Cut {
+                actions.push(Action::Reconnect(node));
+            }
+            if pod.state == PodState::Connected && budget.cuts > 0 {
+                actions.push(Action::Cut(node));
+            }
+            if pod.state != PodState::Ended && budget.stops > 0 {
+                actions.push(Action::Stop(node));
+            }
 
-            for has_plugin in [false, true]
-                .into_iter()
-                .filter(|_| pod.link == Link::Ended && budget.starts > 0)
-            {
+            if pod.state != PodState::Ended || budget.starts == 0 {
+                continue;
+            }
+            for has_plugin in [false, true] {
                 actions.push(Action::Start { node, has_plugin });
                 // An agent that has had a session rejects the spec of a lagging member.
-                let may_be_so = pod.spec.is_none() || has_plugin == pod.has_plugin;
-                actions.extend(
-                    (pod.start.boot > 0 && may_be_so)
-                        .then_some(Action::Restart { node, has_plugin }),
-                );
+                let is_possible = pod.spec.is_none() || has_plugin == pod.has_plugin;
+                if pod.start.boot > 0 && is_possible {
+                    actions.push(Action::Restart { node, has_plugin });
+                }
             }
         }
     }
 
-    fn happen(&mut self, setup: &Setup, action: Action) {
+    fn apply_action(&mut self, setup: &Setup, action: Action) {
         match action {
-            Action::Ask(kind) => {
-                (self.asked, self.proved) = (self.asked + 1, [0; 2]);
+            Action::Request(kind) => {
+                self.requests_made += 1;
+                self.proved = [0; WAVES];
                 self.commit(setup, Command::Begin(kind));
             }
-            Action::Lead(command) => self.commit(setup, command),
-            Action::Late(command) => {
-                (self.late, self.budget.late) = (Some(command), self.budget.late - 1)
+            Action::Propose(command) => self.commit(setup, command),
+            Action::Delay(command) => {
+                self.budget.delayed -= 1;
+                self.delayed = Some(command);
             }
-            Action::Land => self
-                .late
-                .take()
-                .into_iter()
-                .for_each(|command| self.commit(setup, command)),
+            Action::CommitDelayed => {
+                if let Some(command) = self.delayed.take() {
+                    self.commit(setup, command);
+                }
+            }
             Action::Goodbye(node) => {
-                let goodbye = self.goodbyes[node].take();
-                goodbye
-                    .into_iter()
-                    .for_each(|start| self.commit(setup, Command::Forget { node, start }));
+                if let Some(start) = self.goodbyes[node].take() {
+                    self.commit(setup, Command::Forget { node, start });
+                }
             }
-            Action::Hello(node) => self.hello(setup, node),
-            Action::Deliver(node) => self.pods[node].spec = Some(self.cluster.spec(node)),
+            Action::Hello(node) => self.open_session(setup, node),
+            Action::DeliverSpec(node) => self.pods[node].spec = Some(self.cluster.spec(node)),
             Action::Act(node) => {
                 let pod = &mut self.pods[node];
                 pod.has_plugin = pod
                     .spec
-                    .and_then(|spec| spec.wants)
+                    .and_then(|spec| spec.wants_plugin)
                     .unwrap_or(pod.has_plugin);
             }
             Action::Report(node) => {
@@ -257,7 +277,7 @@ impl World {
                 };
                 self.pods[node] = Pod {
                     start,
-                    link: Link::Connecting,
+                    state: PodState::Connecting,
                     spec: None,
                     has_plugin,
                 };
@@ -265,36 +285,39 @@ impl World {
             Action::Restart { node, has_plugin } => {
                 self.budget.starts -= 1;
                 let pod = &mut self.pods[node];
-                (pod.start.boot, pod.link, pod.has_plugin) =
-                    (pod.start.boot + 1, Link::Connecting, has_plugin);
+                pod.start.boot += 1;
+                pod.state = PodState::Connecting;
+                pod.has_plugin = has_plugin;
             }
             Action::Stop(node) => {
                 self.budget.stops -= 1;
-                (self.pods[node].link, self.goodbyes[node]) =
-                    (Link::Ended, Some(self.pods[node].start));
+                self.pods[node].state = PodState::Ended;
+                self.goodbyes[node] = Some(self.pods[node].start);
             }
             Action::Cut(node) => {
-                (self.pods[node].link, self.budget.cuts) = (Link::Cut, self.budget.cuts - 1)
+                self.budget.cuts -= 1;
+                self.pods[node].state = PodState::Cut;
             }
-            Action::Return(node) => self.pods[node].link = Link::Connecting,
+            Action::Reconnect(node) => self.pods[node].state = PodState::Connecting,
         }
     }
 
-    fn hello(&mut self, setup: &Setup, node: usize) {
+    fn open_session(&mut self, setup: &Setup, node: usize) {
         let Pod {
             start,
             spec,
             has_plugin,
             ..
         } = self.pods[node];
-        let will_fetch =
-            spec.is_some_and(|spec| spec.wants == Some(true)) && !setup.is(Mutant::SpecUnmentioned);
-        self.commit(
-            setup,
-            self.cluster
-                .arrival(setup, node, start, has_plugin || will_fetch),
-        );
-        (self.pods[node].link, self.reports[node]) = (Link::Connected, None);
+        let will_fetch = spec.is_some_and(|spec| spec.wants_plugin == Some(true))
+            && !setup.has_mutant(Mutant::SpecUnmentioned);
+        let may_have_plugin = has_plugin || will_fetch;
+        let command = self
+            .cluster
+            .command_for_hello(setup, node, start, may_have_plugin);
+        self.commit(setup, command);
+        self.pods[node].state = PodState::Connected;
+        self.reports[node] = None;
     }
 
     /// Applies a command, and checks it if it is accepted.
@@ -309,50 +332,63 @@ impl World {
                 self.proved = self.proved.map(|proved| proved & !bit(node))
             }
             Command::Excuse { node, start } | Command::Forget { node, start } => {
-                self.hold(
+                self.require(
                     GOODBYE,
                     before.records[node].is_some_and(|record| record.start <= start),
                 );
                 // The leader ends the session.
-                if self.pods[node].link == Link::Connected {
-                    self.pods[node].link = Link::Connecting;
+                if self.pods[node].state == PodState::Connected {
+                    self.pods[node].state = PodState::Connecting;
                 }
             }
             Command::Settle {
-                node, wave, since, ..
+                node,
+                wave,
+                arrival,
+                ..
             } => {
-                let is_own = before.records[node].is_some_and(|record| record.since == since);
-                self.proved[wave] |= if is_own { bit(node) } else { 0 };
+                // A verdict on a former node of this name is no proof.
+                let is_same_node =
+                    before.records[node].is_some_and(|record| record.arrival == arrival);
+                if is_same_node {
+                    self.proved[wave] |= bit(node);
+                }
             }
             Command::Advance { wave, .. } => {
-                let Some(install) = before.operation.filter(|o| o.kind == Kind::Install) else {
+                let Some(install) = before
+                    .operation
+                    .filter(|operation| operation.kind == Kind::Install)
+                else {
                     return;
                 };
                 let others_wait = wave == 0 && install.waves[1].open != 0;
                 let proved = self.proved[wave] | if others_wait { 0 } else { self.proved[0] };
-                self.hold(PROOF, proved & before.present() != 0);
+                self.require(PROOF, proved & before.present() != 0);
             }
             Command::Finish { .. } => {
                 let missed = before.silent() & !self.proved[0] & !self.proved[1];
-                self.hold(NAMED, missed & !self.cluster.named == 0);
+                self.require(NAMED, is_subset(missed, self.cluster.missed_nodes));
             }
             _ => {}
         }
     }
 
-    fn hold(&mut self, law: &'static str, holds: bool) {
-        self.broken = self.broken.or((!holds).then_some(law));
+    /// Remembers the first violated invariant.
+    fn require(&mut self, invariant: &'static str, holds: bool) {
+        if !holds && self.violation.is_none() {
+            self.violation = Some(invariant);
+        }
     }
 
-    /// The pods that can be reached, if nothing is left to do.
-    fn at_rest<'a>(&'a self, setup: &Setup) -> impl Iterator<Item = &'a Pod> + use<'a> {
-        let rests = self
-            .due(setup)
+    /// The connected pods, once no inevitable event changes anything. Until then, no pods.
+    fn settled_pods<'a>(&'a self, setup: &Setup) -> impl Iterator<Item = &'a Pod> + use<'a> {
+        let is_settled = self
+            .inevitable_actions(setup)
             .into_iter()
             .all(|action| setup.next_state(self, action).is_none());
         self.pods
             .iter()
-            .filter(move |pod| rests && pod.link == Link::Connected)
+            .filter(move |pod| is_settled && pod.state == PodState::Connected)
     }
 }
 
@@ -361,17 +397,17 @@ impl Model for Setup {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        let installed = self.asks.first() == Some(&Kind::Remove);
+        let installed = self.requests.first() == Some(&Kind::Remove);
         let mut world = World {
             cluster: Cluster::new(installed),
             reports: [None; NODES],
             pods: [Pod::default(); NODES],
             goodbyes: [None; NODES],
-            late: None,
-            asked: 0,
+            delayed: None,
+            requests_made: 0,
             budget: self.budget,
-            proved: [0; 2],
-            broken: None,
+            proved: [0; WAVES],
+            violation: None,
         };
         for node in nodes(self.running) {
             world.pods[node] = Pod {
@@ -382,54 +418,54 @@ impl Model for Setup {
                 has_plugin: installed,
                 ..Pod::default()
             };
-            [Action::Hello(node), Action::Deliver(node)]
-                .into_iter()
-                .for_each(|action| world.happen(self, action));
+            world.apply_action(self, Action::Hello(node));
+            world.apply_action(self, Action::DeliverSpec(node));
         }
         vec![world]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        for action in world.due(self) {
+        for action in world.inevitable_actions(self) {
             actions.push(action);
-            if let Action::Lead(command) = action
-                && world.budget.late > 0
-                && world.late.is_none()
+            if let Action::Propose(command) = action
+                && world.budget.delayed > 0
+                && world.delayed.is_none()
             {
-                actions.push(Action::Late(command));
+                actions.push(Action::Delay(command));
             }
         }
-        world.possible(self, actions);
+        world.add_optional_actions(self, actions);
     }
 
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
         let mut next = world.clone();
-        next.happen(self, action);
+        next.apply_action(self, action);
         (next != *world).then_some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(PROOF, |_, w: &World| w.broken != Some(PROOF)),
-            Property::always(NAMED, |_, w: &World| w.broken != Some(NAMED)),
-            Property::always(GOODBYE, |_, w: &World| w.broken != Some(GOODBYE)),
-            Property::always(EXACT, |setup: &Self, w: &World| {
-                w.cluster.operation.is_some()
-                    || w.at_rest(setup)
-                        .all(|pod| pod.has_plugin == w.cluster.installed)
+            Property::always(PROOF, |_, world: &World| world.violation != Some(PROOF)),
+            Property::always(NAMED, |_, world: &World| world.violation != Some(NAMED)),
+            Property::always(GOODBYE, |_, world: &World| world.violation != Some(GOODBYE)),
+            Property::always(EXACT, |setup: &Self, world: &World| {
+                world.cluster.operation.is_some()
+                    || world
+                        .settled_pods(setup)
+                        .all(|pod| pod.has_plugin == world.cluster.installed)
             }),
-            Property::always(ENDS, |setup: &Self, w: &World| {
-                w.cluster.operation.is_none() || w.at_rest(setup).next().is_none()
+            Property::always(ENDS, |setup: &Self, world: &World| {
+                world.cluster.operation.is_none() || world.settled_pods(setup).next().is_none()
             }),
-            Property::sometimes(GOALS[0], |setup: &Self, w: &World| {
-                w.asked == setup.asks.len() && w.cluster.operation.is_none()
+            Property::sometimes(GOALS[0], |setup: &Self, world: &World| {
+                world.requests_made == setup.requests.len() && world.cluster.operation.is_none()
             }),
-            Property::sometimes(GOALS[1], |_, w: &World| {
-                w.goodbyes[0].is_some() && w.proved[0] & !bit(0) != 0
+            Property::sometimes(GOALS[1], |_, world: &World| {
+                world.goodbyes[0].is_some() && world.proved[0] & !bit(0) != 0
             }),
-            Property::sometimes(GOALS[2], |_, w: &World| w.cluster.named != 0),
-            Property::sometimes(GOALS[3], |_, w: &World| {
-                w.cluster.records.iter().flatten().any(|r| r.leftover)
+            Property::sometimes(GOALS[2], |_, world: &World| world.cluster.missed_nodes != 0),
+            Property::sometimes(GOALS[3], |_, world: &World| {
+                world.cluster.records.iter().flatten().any(|r| r.leftover)
             }),
         ]
     }

@@ -2,11 +2,11 @@
 //! checker finds the shortest path to them.
 //!
 //! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is rolled back or after
-//!   barrier B2. By then no node of the group runs the plugin.
-//! - **I2** No directive drops the plugin before barrier B1, except to roll back an unverified change or an
-//!   install. Nodes without an Admin API drop it last. When the fences are passed no entity exists, and none is created
-//!   after barrier B2.
-//! - **I3** A directive lists the plugin only if its files are there.
+//!   the unload barrier. By then no node of the group runs the plugin.
+//! - **I2** No kong.conf drops the plugin before the detach barrier, except to roll back an unverified
+//!   change or an install. Nodes without an Admin API drop it last. No entity exists at the Admin API
+//!   fence or at the unload barrier, and none is created after that barrier.
+//! - **I3** A kong.conf lists the plugin only if its files are there.
 //! - **I4** Committed results stay: steps that are over stay over, and ended operations stay ended.
 //! - **I6** At most one operation runs, and it has the lock.
 //! - **I7** No step begins before all earlier steps are over. What a barrier states is true on every node that it
@@ -23,15 +23,16 @@
 
 mod state;
 
-use crate::cluster::{Cluster, Kind, Operation, Phase, StepKind, StepPhase};
+use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind, StepPhase};
 use crate::command::Command;
-use crate::mask::nodes;
+use crate::machine::Machine;
+use crate::mask::{is_subset, nodes};
 use crate::world::World;
 
-pub(crate) use state::{did, evidence, observe};
+pub(crate) use state::{check_agent_step, check_state, check_verdicts};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Law {
+pub enum Invariant {
     I1,
     I2,
     I3,
@@ -44,7 +45,7 @@ pub enum Law {
     End,
 }
 
-impl Law {
+impl Invariant {
     pub const ALL: [Self; 10] = [
         Self::I1,
         Self::I2,
@@ -76,157 +77,160 @@ impl Law {
 
 /// Observations along a path that its last state does not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Seen {
+pub struct History {
     /// A bit for each violated invariant.
-    pub broken: u16,
-    /// An entity was re-created after barrier B1.
+    pub violations: u16,
+    /// An entity was re-created after the detach barrier.
     pub recreated: bool,
     /// A node joined while the plugin was being disabled.
     pub joined: bool,
 }
 
-impl Seen {
-    pub fn hold(&mut self, law: Law, holds: bool) {
+impl History {
+    /// Records a violation of the invariant unless the condition holds.
+    pub fn require(&mut self, invariant: Invariant, holds: bool) {
         if !holds {
-            self.broken |= 1 << law as u16;
+            self.violations |= 1 << invariant as u16;
         }
     }
 }
 
 /// Checks a command that was committed and accepted. `world` is the state after it.
-pub fn committed(world: &mut World, before: &Cluster, command: &Command) {
+pub fn check_command(world: &mut World, before: &Cluster, command: &Command) {
     let cluster = world.cluster.clone();
-    let mut seen = world.seen;
-    seen.hold(Law::I4, keeps(before, &cluster));
+    let mut history = world.history;
+    history.require(Invariant::I4, keeps_results(before, &cluster));
     match command {
-        Command::Register { node, boot } => seen.hold(Law::I15, *boot >= before.boots[*node]),
+        Command::Register { node, boot } => {
+            history.require(Invariant::I15, *boot >= before.boots[*node])
+        }
         Command::Dispatch {
             operation,
             step,
             nodes,
         } => {
-            seen.hold(Law::I15, *nodes & !cluster.staying() == 0);
-            let operation = &cluster.operations[*operation];
-            let before = &operation.steps[..*step];
-            let over =
-                before.iter().all(crate::cluster::Step::is_over) && operation.cursor == *step;
-            let detached = operation.passed(StepKind::Detach);
-            let dropped = operation.passed(StepKind::Disable);
-            seen.hold(
-                Law::I7,
-                over && match operation.steps[*step].kind {
-                    StepKind::Disable => detached,
-                    StepKind::Purge => detached && dropped,
-                    _ => true,
-                },
+            history.require(Invariant::I15, is_subset(*nodes, cluster.staying()));
+            history.require(
+                Invariant::I7,
+                may_begin(&cluster.operations[*operation], *step),
             );
         }
         Command::Settle { verified, .. } => {
-            seen.hold(Law::I15, *verified & !cluster.staying() == 0);
+            history.require(Invariant::I15, is_subset(*verified, cluster.staying()));
         }
         Command::Forget { node } => {
-            let machine = &world.machines[*node];
-            seen.hold(Law::I15, !machine.files && !machine.kong.needs_files());
+            history.require(Invariant::I15, world.machines[*node].is_clean());
         }
         Command::Advance { operation, from } => {
-            passed(
-                &mut seen,
-                world,
-                &cluster,
-                &cluster.operations[*operation],
-                *from,
-            );
+            check_barrier(&mut history, world, &cluster.operations[*operation], *from);
         }
         Command::Finish { operation, .. } => {
-            seen.hold(
-                Law::End,
-                kept_promise(world, &cluster, &cluster.operations[*operation]),
-            );
+            let operation = &cluster.operations[*operation];
+            history.require(Invariant::End, is_result_true(world, operation));
         }
         _ => {}
     }
-    world.seen = seen;
+    world.history = history;
 }
 
-fn keeps(before: &Cluster, after: &Cluster) -> bool {
-    let mut pairs = before.operations.iter().zip(&after.operations);
+/// Whether it is this step's turn, and the barriers that it depends on have passed.
+fn may_begin(operation: &Operation, step: usize) -> bool {
+    let is_next = operation.steps[..step].iter().all(Step::is_over) && operation.cursor == step;
+    let is_detached = operation.has_passed(StepKind::Detach);
+    match operation.steps[step].kind {
+        StepKind::Disable => is_next && is_detached,
+        StepKind::Purge => is_next && is_detached && operation.has_passed(StepKind::Disable),
+        _ => is_next,
+    }
+}
+
+/// Whether every result that was committed in `before` is still there.
+fn keeps_results(before: &Cluster, after: &Cluster) -> bool {
+    let mut operations = before.operations.iter().zip(&after.operations);
     before.operations.len() <= after.operations.len()
         && before.generation <= after.generation
-        && pairs.all(|(old, new)| {
-            let mut steps = old.steps.iter().zip(&new.steps);
-            (!old.phase.has_ended() || old.phase == new.phase)
-                && old.recorded & !new.recorded == 0
-                && steps.all(|(old, new)| !old.is_over() || old.phase == new.phase)
-        })
+        && operations.all(|(old, new)| operation_keeps_results(old, new))
 }
 
-fn passed(seen: &mut Seen, world: &World, cluster: &Cluster, operation: &Operation, from: usize) {
+fn operation_keeps_results(old: &Operation, new: &Operation) -> bool {
+    let mut steps = old.steps.iter().zip(&new.steps);
+    (!old.phase.has_ended() || old.phase == new.phase)
+        && is_subset(old.recorded, new.recorded)
+        && steps.all(|(old, new)| !old.is_over() || old.phase == new.phase)
+}
+
+/// Whether a node really is in the state that a step was to bring about.
+fn has_completed(machine: &Machine, operation: Kind, step: StepKind) -> bool {
+    match step {
+        StepKind::Stage => machine.has_files,
+        StepKind::Enable => machine.kong.loaded,
+        StepKind::Restore => machine.kong.loaded == (operation == Kind::Remove),
+        StepKind::Disable => !machine.kong.loaded,
+        StepKind::Purge | StepKind::Unstage => machine.is_clean(),
+        StepKind::Detach | StepKind::Reattach => true,
+    }
+}
+
+/// Checks that the barrier at the end of step `from` was right to pass.
+fn check_barrier(history: &mut History, world: &World, operation: &Operation, from: usize) {
+    let cluster = &world.cluster;
     let step = &operation.steps[from];
-    let is_so = |n: usize| {
-        let kong = &world.machines[n].kong;
-        let files = world.machines[n].files;
-        match step.kind {
-            StepKind::Stage => files,
-            StepKind::Enable => kong.loaded,
-            StepKind::Restore => kong.loaded == (operation.kind == Kind::Remove),
-            StepKind::Disable => !kong.loaded,
-            StepKind::Purge | StepKind::Unstage => !kong.needs_files() && !files,
-            StepKind::Detach | StepKind::Reattach => true,
-        }
-    };
-    let here = step.verified & cluster.staying();
-    seen.hold(Law::I7, nodes(here).all(is_so));
+    for node in nodes(step.verified & cluster.staying()) {
+        history.require(
+            Invariant::I7,
+            has_completed(&world.machines[node], operation.kind, step.kind),
+        );
+    }
     if step.kind != StepKind::Disable {
         return;
     }
-    let next = operation.steps.get(from + 1);
-    let is_admin = |s: &crate::cluster::Step| s.members & cluster.admins != 0;
-    // A node that has joined since may accept entities until its own step is over.
-    let through =
-        |n: usize| cluster.is_admin(n) && cluster.leaving[n] == 0 && world.machines[n].kong.loaded;
-    let nobody_takes = !nodes(cluster.registered()).any(through);
-    if next.is_some_and(|n| n.kind == StepKind::Purge) {
-        seen.hold(Law::I2, world.entities == 0);
-        let runs = |n: usize| world.machines[n].kong.runs();
-        seen.hold(
-            Law::I1,
-            !nodes(cluster.staying() & operation.members()).any(runs),
-        );
-    } else if is_admin(step) && next.is_some_and(|n| !is_admin(n)) {
-        seen.hold(Law::I2, world.entities == 0 || !nobody_takes);
+
+    let Some(next) = operation.steps.get(from + 1) else {
+        return;
+    };
+    let is_unload_barrier = next.kind == StepKind::Purge;
+    let is_admin_fence = step.members & cluster.admins != 0 && next.members & cluster.admins == 0;
+    if is_unload_barrier {
+        history.require(Invariant::I2, world.entities == 0);
+        for node in nodes(cluster.staying() & operation.members()) {
+            history.require(Invariant::I1, !world.machines[node].kong.runs_plugin());
+        }
+    } else if is_admin_fence {
+        // A node that has joined since may accept entities until its own step is over.
+        let accepts_entities =
+            nodes(cluster.staying() & cluster.admins).any(|node| world.machines[node].kong.loaded);
+        history.require(Invariant::I2, world.entities == 0 || accepts_entities);
     }
 }
 
-fn kept_promise(world: &World, cluster: &Cluster, operation: &Operation) -> bool {
-    let mut machines = nodes(cluster.staying()).map(|n| &world.machines[n]);
+/// Whether the nodes and entities are in the state that the operation's final phase claims.
+fn is_result_true(world: &World, operation: &Operation) -> bool {
+    let staying = world.cluster.staying();
+    let is_loaded = |node: usize| world.machines[node].kong.loaded;
     match (operation.phase, operation.kind) {
-        (Phase::Succeeded, Kind::Remove) => machines.all(|m| !m.files && !m.kong.needs_files()),
+        (Phase::Succeeded, Kind::Remove) | (Phase::Failed | Phase::Aborted, Kind::Install) => {
+            nodes(staying).all(|node| world.machines[node].is_clean())
+        }
         // A node that joins after the last step gets the plugin outside of the operation.
-        (Phase::Succeeded, Kind::Install) => {
-            nodes(operation.members() & cluster.staying()).all(|n| world.machines[n].kong.loaded)
-        }
-        (Phase::Failed | Phase::Aborted, Kind::Install) => {
-            machines.all(|m| !m.files && !m.kong.needs_files())
-        }
+        (Phase::Succeeded, Kind::Install) => nodes(operation.members() & staying).all(is_loaded),
         (Phase::Compensated, _) => {
-            let touched = operation.touched(&[StepKind::Disable]);
-            let lost = operation.recorded & !world.entities;
-            let back = |n: usize| world.machines[n].kong.loaded;
-            lost == 0 && nodes(touched & cluster.staying()).all(back)
+            let disabled_nodes = operation.dispatched_in(&[StepKind::Disable]) & staying;
+            is_subset(operation.recorded, world.entities) && nodes(disabled_nodes).all(is_loaded)
         }
         _ => true,
     }
 }
 
 /// The operation that explains the plugin's present state: the running one, or the last one that ended.
-pub(crate) fn latest(cluster: &Cluster) -> Option<&Operation> {
+pub(crate) fn latest_operation(cluster: &Cluster) -> Option<&Operation> {
     cluster
-        .live()
+        .running_operation()
         .map(|(_, operation)| operation)
         .or_else(|| cluster.operations.last())
 }
 
-pub(crate) fn detached_once(operation: &Operation) -> bool {
+/// Whether the detach barrier has ever passed, even if the removal had to detach again.
+pub(crate) fn has_detached_once(operation: &Operation) -> bool {
     operation
         .steps
         .iter()

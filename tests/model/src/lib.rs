@@ -1,13 +1,15 @@
 //! A model of how a plugin is installed, removed and restored, for a model checker that tries every order of events.
 //!
-//! ```text
-//! setup     initial state, number of faults of each kind, planted bug
-//! cluster   the replicated state · command → apply · spec: what a node should have · runbook: steps of an operation
-//! plan      proposals of the leader, and of a former leader that still believes that it leads
-//! machine   a node: Kong {directive, workers, old workers}, files, the agent's disk and memory, its messages
-//! agent     the agent's smallest steps, between which it can be killed
-//! world     the complete state · moves: possible next events · laws: invariants
-//! ```
+//! | Module | Content |
+//! |---|---|
+//! | [`setup`], [`scenario`] | Initial states, the number of faults of each kind, planted bugs |
+//! | [`cluster`], [`command`], [`apply`] | The replicated state, and how commands change it |
+//! | [`runbook`], [`spec`] | The steps of an operation; what each node should have |
+//! | [`plan`] | Proposals of the leader, and of a deposed leader that believes it still leads |
+//! | [`machine`] | A node: its Kong, its files, its agent, and its messages in flight |
+//! | [`agent`] | The agent's smallest steps, between which it can be killed |
+//! | [`world`], [`moves`] | The complete state, and the events that can happen next |
+//! | [`laws`], [`check`] | The invariants, and a run of the checker |
 //!
 //! The model follows the product but is smaller: one group, one plugin, one release, up to three nodes. It has no
 //! clock. Where the product waits for a time (a lease and its margin), the model tries both: the time has passed, or

@@ -1,4 +1,6 @@
-//! A node: its Kong, its disk, its agent, and the messages between the agent and the leader.
+//! A node in the model: its Kong, its disk, its agent, and the messages between agent and leader.
+//!
+//! The model has one plugin, so most facts are booleans that say whether a place has that plugin.
 
 use crate::mask::Mask;
 use crate::spec::Spec;
@@ -7,62 +9,73 @@ use crate::spec::Spec;
 pub struct Machine {
     pub kong: Kong,
     /// The complete release is on the disk.
-    pub files: bool,
-    pub disk: Record,
+    pub has_files: bool,
+    pub disk: Ledger,
+    /// Counts the starts of the agent.
     pub boot: u8,
-    pub doing: Doing,
+    pub activity: Activity,
+    /// The scan of entities that the agent is working on.
     pub scan: Option<Scan>,
+    /// The result of its last complete scan.
     pub task: Option<TaskReport>,
     /// The agent may work on entities.
-    pub lease: bool,
+    pub has_lease: bool,
     /// Specs on the way to the agent, newest first. Each can arrive late, repeatedly, or never.
-    pub down: [Option<Spec>; HISTORY],
-    /// The newest report on the way, and one from before the agent's last restart.
-    pub up: Option<Report>,
-    pub up_before: Option<Report>,
+    pub specs_in_flight: [Option<Spec>; MAX_SPECS_IN_FLIGHT],
+    /// The newest report on the way to the leader.
+    pub report_in_flight: Option<Report>,
+    /// A report from before the agent's last restart, which can still arrive.
+    pub stale_report_in_flight: Option<Report>,
     /// The highest generation that the agent ever followed.
-    pub highest: u8,
+    pub highest_generation: u8,
 }
 
 /// How many specs for a node the network can still deliver.
-pub const HISTORY: usize = 2;
+pub const MAX_SPECS_IN_FLIGHT: usize = 2;
 
+/// The places through which the plugin gets into Kong: kong.conf, `kong prepare`, the workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Kong {
     /// kong.conf lists the plugin.
-    pub conf: bool,
+    pub in_conf: bool,
     /// The prepared configuration lists it.
     pub prepared: bool,
     /// The current workers have loaded it.
     pub loaded: bool,
-    /// Kong has accepted a reload. The new workers will have the plugin, or not.
-    pub coming: Option<bool>,
+    /// Kong has accepted a reload. The value says whether the new workers will have the plugin.
+    pub pending_reload: Option<bool>,
     /// Old workers that have it are still draining.
-    pub old: bool,
+    pub old_workers: bool,
 }
 
 impl Kong {
     /// Whether anything may still read the plugin's files, now or at the next reload.
     pub fn needs_files(&self) -> bool {
-        self.conf || self.prepared || self.loaded || self.old || self.coming == Some(true)
+        self.in_conf
+            || self.prepared
+            || self.loaded
+            || self.old_workers
+            || self.pending_reload == Some(true)
     }
 
-    pub fn runs(&self) -> bool {
-        self.loaded || self.old || self.coming == Some(true)
+    /// Whether any old, current or starting worker has the plugin.
+    pub fn runs_plugin(&self) -> bool {
+        self.loaded || self.old_workers || self.pending_reload == Some(true)
     }
 
-    /// Whether the written, the prepared and the loaded configuration match.
-    pub fn proves(&self, listed: bool) -> bool {
-        self.conf == listed
+    /// Whether the written, the prepared and the loaded configuration all have the plugin, or all
+    /// lack it, as `listed` says.
+    pub fn is_settled(&self, listed: bool) -> bool {
+        self.in_conf == listed
             && self.prepared == listed
             && self.loaded == listed
-            && self.coming.is_none()
+            && self.pending_reload.is_none()
     }
 }
 
 /// The agent's durable state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Record {
+pub struct Ledger {
     pub spec: Spec,
     /// The plugin was verified as loaded.
     pub proven: bool,
@@ -71,8 +84,9 @@ pub struct Record {
 }
 
 /// How far the agent is with a change of what Kong runs. It can be killed between any two steps.
+/// A boolean says whether the change enables the plugin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Doing {
+pub enum Activity {
     #[default]
     Idle,
     /// kong.conf is written.
@@ -93,20 +107,24 @@ pub struct Scan {
     pub grant: u8,
     pub found: Mask,
     pub todo: Mask,
-    pub back: bool,
-    pub wanted: Mask,
+    /// Whether the scan re-creates entities instead of deleting them.
+    pub recreates: bool,
+    /// The entities that the operation has recorded.
+    pub recorded: Mask,
 }
 
+/// The result of a complete scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TaskReport {
     pub grant: u8,
     pub found: Mask,
     /// Consecutive complete scans with the wanted result: no entity, or every recorded id.
-    pub same: u8,
+    pub clean_scans: u8,
     /// Differs between consecutive scans. Used only for [`crate::setup::Mutant::FenceByArrival`].
-    pub turn: bool,
+    pub parity: bool,
 }
 
+/// What an agent tells the leader about its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Report {
     pub boot: u8,
@@ -116,8 +134,8 @@ pub struct Report {
     pub loaded: bool,
     /// The written or the prepared configuration lists it.
     pub listed: bool,
-    pub files: bool,
-    pub old: bool,
+    pub has_files: bool,
+    pub old_workers: bool,
     /// The agent gave up under this grant.
     pub failed: bool,
     pub task: Option<TaskReport>,
@@ -127,27 +145,32 @@ impl Machine {
     /// A node without a running operation, in a group that has the plugin or not.
     pub fn at_rest(installed: bool, spec: Spec) -> Self {
         let kong = Kong {
-            conf: installed,
+            in_conf: installed,
             prepared: installed,
             loaded: installed,
             ..Kong::default()
         };
-        let disk = Record {
+        let disk = Ledger {
             spec,
             proven: installed,
             failed: 0,
         };
-        let down = [Some(spec), None];
+        let specs_in_flight = [Some(spec), None];
         let boot = u8::from(spec.generation > 0);
         Self {
             kong,
-            files: installed,
+            has_files: installed,
             disk,
             boot,
-            down,
-            highest: spec.generation,
+            specs_in_flight,
+            highest_generation: spec.generation,
             ..Self::default()
         }
+    }
+
+    /// Whether nothing of the plugin is left on the node.
+    pub fn is_clean(&self) -> bool {
+        !self.has_files && !self.kong.needs_files()
     }
 
     /// The agent's report. It has only what the agent observed or verified.
@@ -158,9 +181,9 @@ impl Machine {
             grant: spec.grant,
             enabled: self.disk.proven && self.kong.loaded,
             loaded: self.kong.loaded,
-            listed: self.kong.conf || self.kong.prepared,
-            files: self.files,
-            old: self.kong.old,
+            listed: self.kong.in_conf || self.kong.prepared,
+            has_files: self.has_files,
+            old_workers: self.kong.old_workers,
             failed: spec.grant != 0 && self.disk.failed == spec.grant,
             task: self.task,
         }
@@ -168,27 +191,27 @@ impl Machine {
 
     /// Sends a new spec to the agent. The oldest one on the way is lost.
     pub fn send(&mut self, spec: Spec) {
-        if self.down[0]
+        if self.specs_in_flight[0]
             .as_ref()
-            .is_none_or(|newest| !newest.asks_as(&spec))
+            .is_none_or(|newest| !newest.has_same_content(&spec))
         {
-            self.down.rotate_right(1);
-            self.down[0] = Some(spec);
+            self.specs_in_flight.rotate_right(1);
+            self.specs_in_flight[0] = Some(spec);
         }
     }
 
     /// Ends the lease. The agent begins no more requests for entities.
     pub fn lose_lease(&mut self) {
-        (self.lease, self.scan, self.task) = (false, None, None);
+        self.has_lease = false;
+        self.scan = None;
+        self.task = None;
     }
 
     /// Kills and restarts the agent. It forgets everything that is not on the disk.
-    pub fn crash(&mut self, fence_forgotten: bool) {
+    pub fn crash(&mut self) {
         self.boot += 1;
-        (self.doing, self.scan, self.task, self.lease) = (Doing::Idle, None, None, false);
-        self.up_before = self.up.take().or(self.up_before);
-        if fence_forgotten {
-            self.disk.spec = Spec::default();
-        }
+        self.activity = Activity::Idle;
+        self.lose_lease();
+        self.stale_report_in_flight = self.report_in_flight.take().or(self.stale_report_in_flight);
     }
 }

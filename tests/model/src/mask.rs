@@ -1,4 +1,4 @@
-//! Small sets of nodes and of entities.
+//! Small sets of nodes or entities, as bit masks. They keep the millions of states small.
 
 /// A set: bit `n` for node `n`, or for entity `n`.
 pub type Mask = u8;
@@ -6,6 +6,7 @@ pub type Mask = u8;
 /// How many nodes there can be.
 pub const NODES: usize = 3;
 
+/// The set that has only member `n`.
 pub fn bit(n: usize) -> Mask {
     1 << n
 }
@@ -14,12 +15,22 @@ pub fn has(mask: Mask, n: usize) -> bool {
     mask & bit(n) != 0
 }
 
+/// Whether every member of `part` is in `whole`.
+pub fn is_subset(part: Mask, whole: Mask) -> bool {
+    part & !whole == 0
+}
+
+/// The set of the nodes that satisfy a predicate.
+pub fn nodes_where(predicate: impl Fn(usize) -> bool) -> Mask {
+    (0..NODES).filter(|node| predicate(*node)).map(bit).sum()
+}
+
 /// Members of a set of nodes, lowest first.
 pub fn nodes(mask: Mask) -> impl Iterator<Item = usize> {
     (0..NODES).filter(move |n| has(mask, *n))
 }
 
-/// The lowest member alone.
+/// The set that has only the lowest member of `mask`; empty if `mask` is.
 pub fn lowest(mask: Mask) -> Mask {
     mask & mask.wrapping_neg()
 }

@@ -1,10 +1,10 @@
-//! The possible events and their effects, as the model checker needs them.
+//! Connects the model to the checker: the events that can happen next, and the properties to check.
 
 use stateright::{Model, Property};
 
 use crate::cluster::{Kind, Phase};
 use crate::command::Command;
-use crate::laws::Law;
+use crate::laws::Invariant;
 use crate::mask::NODES;
 use crate::setup::{Goal, Setup};
 use crate::world::World;
@@ -16,40 +16,45 @@ mod step;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The leader proposes a command, which is committed at once.
-    Lead(Command),
+    Propose(Command),
     /// The leader or a person proposes a command, which may be committed later.
-    Late(Command),
+    Delay(Command),
     /// A delayed proposal is committed.
-    Land(usize),
+    CommitDelayed(usize),
     /// A proposal of the former leader is committed.
-    Stale(Command),
+    CommitStale(Command),
     /// A person's request is committed.
-    Ask(Command),
+    Request(Command),
+    /// Another member becomes the leader, and the former one does not notice.
     Depose,
     /// The newest spec, or the one before it, reaches an agent.
-    Deliver {
+    DeliverSpec {
         node: usize,
         slot: usize,
     },
+    /// An agent takes one step towards its spec.
     Act(usize),
     Report(usize),
     /// The newest report, or one from before the agent's last restart, reaches the leader.
-    Hear {
+    DeliverReport {
         node: usize,
-        before: bool,
+        from_former_boot: bool,
     },
     BeginScan(usize),
     /// The next request of a scan, or its end.
-    Work(usize),
+    ContinueScan(usize),
     /// New workers take over.
-    Swap(usize),
+    SwapWorkers(usize),
     /// Old workers end.
     Drain(usize),
-    Unproven(usize),
+    /// The verification after a reload fails.
+    FailVerification(usize),
+    /// An agent is killed and restarts.
     Crash(usize),
+    /// A node is unreachable for longer than its lease.
     Silence(usize),
     /// The lease of a node that is no longer the applier ends, because nothing renews it.
-    Lapse(usize),
+    ExpireLease(usize),
     Join(usize),
     Decommission(usize),
     Leave(usize),
@@ -66,40 +71,42 @@ impl Model for Setup {
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        if world.seen.broken != 0 {
+        // A path ends at its first violation.
+        if world.history.violations != 0 {
             return;
         }
-        faults::decisions(self, world, actions);
+        faults::add_decisions(self, world, actions);
         for node in 0..NODES {
-            step::steps(world, node, actions);
-            faults::faults(world, node, actions);
+            step::add_node_actions(world, node, actions);
+            faults::add_faults(world, node, actions);
         }
     }
 
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
         let mut next = world.clone();
-        let happened = step::happen(self, &mut next, action) && next != *world;
-        happened.then(|| {
-            crate::laws::observe(self, &mut next);
-            next
-        })
+        if !step::apply_action(self, &mut next, action) || next == *world {
+            return None;
+        }
+        crate::laws::check_state(self, &mut next);
+        Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
+        // A property is a function pointer and cannot capture a loop variable.
         let mut properties = vec![
-            Property::always("I1", |_, w: &World| !w.broke(Law::I1)),
-            Property::always("I2", |_, w: &World| !w.broke(Law::I2)),
-            Property::always("I3", |_, w: &World| !w.broke(Law::I3)),
-            Property::always("I4", |_, w: &World| !w.broke(Law::I4)),
-            Property::always("I6", |_, w: &World| !w.broke(Law::I6)),
-            Property::always("I7", |_, w: &World| !w.broke(Law::I7)),
-            Property::always("I8", |_, w: &World| !w.broke(Law::I8)),
-            Property::always("I9", |_, w: &World| !w.broke(Law::I9)),
-            Property::always("I15", |_, w: &World| !w.broke(Law::I15)),
-            Property::always("End", |_, w: &World| !w.broke(Law::End)),
-            Property::always(STUCK, |setup: &Self, w: &World| !is_stuck(setup, w)),
+            Property::always("I1", |_, world: &World| !world.violates(Invariant::I1)),
+            Property::always("I2", |_, world: &World| !world.violates(Invariant::I2)),
+            Property::always("I3", |_, world: &World| !world.violates(Invariant::I3)),
+            Property::always("I4", |_, world: &World| !world.violates(Invariant::I4)),
+            Property::always("I6", |_, world: &World| !world.violates(Invariant::I6)),
+            Property::always("I7", |_, world: &World| !world.violates(Invariant::I7)),
+            Property::always("I8", |_, world: &World| !world.violates(Invariant::I8)),
+            Property::always("I9", |_, world: &World| !world.violates(Invariant::I9)),
+            Property::always("I15", |_, world: &World| !world.violates(Invariant::I15)),
+            Property::always("End", |_, world: &World| !world.violates(Invariant::End)),
+            Property::always(STUCK, |setup: &Self, world: &World| !is_stuck(setup, world)),
         ];
-        properties.extend(self.goals.iter().map(|goal| reached(*goal)));
+        properties.extend(self.goals.iter().map(|goal| goal_property(*goal)));
         properties
     }
 }
@@ -108,7 +115,7 @@ impl Model for Setup {
 pub const STUCK: &str = "Stuck";
 
 fn is_stuck(setup: &Setup, world: &World) -> bool {
-    if world.cluster.lock.is_none() || world.seen.broken != 0 {
+    if world.cluster.lock.is_none() || world.history.violations != 0 {
         return false;
     }
     let mut actions = Vec::new();
@@ -118,36 +125,40 @@ fn is_stuck(setup: &Setup, world: &World) -> bool {
         .any(|action| setup.next_state(world, action).is_some())
 }
 
-fn ended(world: &World, kind: Kind, phase: Phase) -> bool {
+fn has_ended_as(world: &World, kind: Kind, phase: Phase) -> bool {
     world
         .cluster
         .operations
         .iter()
-        .any(|o| o.kind == kind && o.phase == phase)
+        .any(|operation| operation.kind == kind && operation.phase == phase)
 }
 
-fn reached(goal: Goal) -> Property<Setup> {
+/// The property that some state reaches the goal.
+fn goal_property(goal: Goal) -> Property<Setup> {
     let is_reached: fn(&Setup, &World) -> bool = match goal {
-        Goal::Installed => |_, w| ended(w, Kind::Install, Phase::Succeeded),
-        Goal::RolledBack => |_, w| ended(w, Kind::Install, Phase::Failed),
-        Goal::Done => |_, w| ended(w, Kind::Remove, Phase::Succeeded),
-        Goal::Aborted => {
-            |_, w| ended(w, Kind::Remove, Phase::Aborted) || ended(w, Kind::Install, Phase::Aborted)
+        Goal::Installed => |_, world| has_ended_as(world, Kind::Install, Phase::Succeeded),
+        Goal::RolledBack => |_, world| has_ended_as(world, Kind::Install, Phase::Failed),
+        Goal::Done => |_, world| has_ended_as(world, Kind::Remove, Phase::Succeeded),
+        Goal::Aborted => |_, world| {
+            has_ended_as(world, Kind::Remove, Phase::Aborted)
+                || has_ended_as(world, Kind::Install, Phase::Aborted)
+        },
+        Goal::Compensated => |_, world| has_ended_as(world, Kind::Remove, Phase::Compensated),
+        Goal::RecreatedThenDone => |_, world| {
+            world.history.recreated && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+        },
+        Goal::LeftThenInstalled => |_, world| {
+            world.cluster.gone != 0 && has_ended_as(world, Kind::Install, Phase::Succeeded)
+        },
+        Goal::LeftThenDone => |_, world| {
+            world.cluster.gone != 0 && has_ended_as(world, Kind::Remove, Phase::Succeeded)
+        },
+        Goal::LeftThenCompensated => |_, world| {
+            world.cluster.gone != 0 && has_ended_as(world, Kind::Remove, Phase::Compensated)
+        },
+        Goal::JoinedThenDone => {
+            |_, world| world.history.joined && has_ended_as(world, Kind::Remove, Phase::Succeeded)
         }
-        Goal::Compensated => |_, w| ended(w, Kind::Remove, Phase::Compensated),
-        Goal::RecreatedThenDone => {
-            |_, w| w.seen.recreated && ended(w, Kind::Remove, Phase::Succeeded)
-        }
-        Goal::LeftThenInstalled => {
-            |_, w| w.cluster.gone != 0 && ended(w, Kind::Install, Phase::Succeeded)
-        }
-        Goal::LeftThenDone => {
-            |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Succeeded)
-        }
-        Goal::LeftThenCompensated => {
-            |_, w| w.cluster.gone != 0 && ended(w, Kind::Remove, Phase::Compensated)
-        }
-        Goal::JoinedThenDone => |_, w| w.seen.joined && ended(w, Kind::Remove, Phase::Succeeded),
     };
     Property::sometimes(goal.name(), is_reached)
 }

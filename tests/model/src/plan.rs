@@ -1,14 +1,18 @@
-//! The leader's proposals, based on the state that it last saw and on the reports of the agents.
+//! The model's `plan`: the leader's next proposal, from the state that it last saw and the agents'
+//! reports.
+//!
+//! For the current step, the leader dispatches nodes, turns their reports into verdicts, and passes
+//! the barrier once every node has one. The module `detach` has the steps that work on entities.
 
 mod detach;
 
-pub use detach::SCANS;
+pub use detach::REQUIRED_CLEAN_SCANS;
 
-use crate::apply::way::outcome;
+use crate::apply::way::final_phase;
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
 use crate::command::Command;
 use crate::machine::Report;
-use crate::mask::{Mask, NODES, bit, lowest, nodes};
+use crate::mask::{Mask, NODES, bit, lowest, nodes, nodes_where};
 use crate::runbook;
 use crate::setup::{Mutant, Setup};
 
@@ -27,14 +31,15 @@ pub struct Round<'a> {
     pub cluster: &'a Cluster,
     pub inventory: &'a Inventory,
     /// Nodes whose lease has ended by every clock.
-    pub lapsed: Mask,
+    pub expired_leases: Mask,
 }
 
+/// The result of a check that comes before the planning of a step.
 enum Next {
     Propose(Command),
     Wait,
     /// Nothing to do here, so continue.
-    Go,
+    Continue,
 }
 
 impl Round<'_> {
@@ -43,77 +48,80 @@ impl Round<'_> {
         if let Some(node) = nodes(self.cluster.registered()).find(|n| self.has_left(*n)) {
             return Some(Command::Forget { node });
         }
-        let (id, operation) = self.cluster.live()?;
-        let Some(step) = operation.current() else {
+        let (id, operation) = self.cluster.running_operation()?;
+        let Some(step) = operation.current_step() else {
             return Some(Command::Finish {
                 operation: id,
-                phase: outcome(operation),
+                phase: final_phase(operation),
             });
         };
-        match self.watch(id, operation, step) {
+        match self.watch_entities(id, operation, step) {
             Next::Propose(command) => return Some(command),
             Next::Wait => return None,
-            Next::Go => {}
+            Next::Continue => {}
         }
         match step.kind {
-            StepKind::Detach => return self.detach(id, operation),
-            StepKind::Reattach => return self.reattach(id, operation),
+            StepKind::Detach => return self.plan_detach(id, operation),
+            StepKind::Reattach => return self.plan_reattach(id, operation),
             _ => {}
         }
-        self.settle(id, operation, step).or_else(|| {
-            if step.failed != 0
-                && operation.kind == Kind::Install
-                && operation.phase == Phase::Progressing
-            {
-                let steps = runbook::rollback(self.cluster, operation);
-                return Some(Command::Reroute {
-                    operation: id,
-                    from: operation.cursor,
-                    back: true,
-                    steps,
-                });
-            }
-            if step.open() == 0 {
-                return self.pass(id, operation, step);
-            }
-            self.dispatch(id, operation, step)
-        })
+
+        if let Some(verdicts) = self.settle(id, operation, step) {
+            return Some(verdicts);
+        }
+        let is_installing =
+            operation.kind == Kind::Install && operation.phase == Phase::Progressing;
+        if is_installing && step.failed != 0 {
+            return Some(Command::Reroute {
+                operation: id,
+                from: operation.cursor,
+                is_rollback: true,
+                steps: runbook::rollback(self.cluster, operation),
+            });
+        }
+        if step.unsettled() == 0 {
+            return self.pass_barrier(id, operation, step);
+        }
+        self.dispatch(id, operation, step)
     }
 
     /// The node's report, if it comes from the registered start of its agent. Earlier reports prove nothing.
-    pub fn heard(&self, node: usize) -> Option<&Report> {
-        let unchecked = self.setup.is(Mutant::NoIncarnationCheck);
+    pub fn current_report(&self, node: usize) -> Option<&Report> {
+        let unchecked = self.setup.has_mutant(Mutant::NoIncarnationCheck);
         let report = self.inventory.reports[node].as_ref()?;
         (report.boot == self.cluster.boots[node] || unchecked).then_some(report)
     }
 
     /// Whether a leaving node has reported under its last grant that nothing is left.
     fn has_left(&self, node: usize) -> bool {
-        let grant = self.cluster.leaving[node];
-        let empty = |r: &Report| !r.enabled && !r.loaded && !r.listed && !r.files;
-        let unproven = self.setup.is(Mutant::ForgottenUnproven);
-        grant != 0
-            && self
-                .answer(node, grant)
-                .is_some_and(|r| empty(r) || unproven)
+        if !self.cluster.is_leaving(node) {
+            return false;
+        }
+        let Some(report) = self.report_for_grant(node, self.cluster.leaving[node]) else {
+            return false;
+        };
+        let is_clean = !report.enabled && !report.loaded && !report.listed && !report.has_files;
+        is_clean || self.setup.has_mutant(Mutant::ForgottenUnproven)
     }
 
-    fn answer(&self, node: usize, grant: u8) -> Option<&Report> {
-        self.heard(node).filter(|r| r.grant == grant)
+    fn report_for_grant(&self, node: usize, grant: u8) -> Option<&Report> {
+        self.current_report(node)
+            .filter(|report| report.grant == grant)
     }
 
+    /// Proposes verdicts on the dispatched nodes that have proved the step, or failed in it.
     fn settle(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
         let mut verified = 0;
         let mut failed = 0;
-        for node in nodes(step.open() & step.granted()) {
-            let Some(answer) = self.answer(node, step.grants[node]) else {
+        for node in nodes(step.unsettled() & step.dispatched()) {
+            let Some(report) = self.report_for_grant(node, step.grants[node]) else {
                 continue;
             };
-            if self.is_proven(operation.kind, step.kind, answer)
-                || self.setup.is(Mutant::AppliedCountsAsVerified)
+            if self.is_proven(operation.kind, step.kind, report)
+                || self.setup.has_mutant(Mutant::AppliedCountsAsVerified)
             {
                 verified |= bit(node);
-            } else if answer.failed && !step.kind.waits_for_ever() {
+            } else if report.failed && !step.kind.must_succeed() {
                 failed |= bit(node);
             }
         }
@@ -126,8 +134,8 @@ impl Round<'_> {
         })
     }
 
-    fn pass(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
-        if step.kind == StepKind::Disable && !self.may_pass(operation, step) {
+    fn pass_barrier(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
+        if step.kind == StepKind::Disable && !self.may_end_disable(operation, step) {
             return None;
         }
         Some(Command::Advance {
@@ -136,37 +144,55 @@ impl Round<'_> {
         })
     }
 
-    /// Whether the fence after the last node with an Admin API, and the one before files are deleted, can be passed.
-    /// Before files are deleted no old worker may need them.
-    fn may_pass(&self, operation: &Operation, step: &Step) -> bool {
-        let next = operation.steps.get(operation.cursor + 1);
-        let purges = next.is_some_and(|n| n.kind == StepKind::Purge);
-        let admin = |s: &Step| s.members & self.cluster.admins != 0;
-        let leaves_admins = (admin(step) || step.members == 0) && next.is_some_and(|n| !admin(n));
-        if (purges || leaves_admins) && !self.fence(operation) && !self.setup.is(Mutant::SkipF2) {
+    /// Whether a `Disable` step may end, once all its nodes are verified.
+    ///
+    /// Two barriers need a fresh scan without entities: the Admin API fence, after the last node with
+    /// an Admin API, and the unload barrier, before files are deleted. The latter also waits for old
+    /// workers.
+    fn may_end_disable(&self, operation: &Operation, step: &Step) -> bool {
+        let Some(next) = operation.steps.get(operation.cursor + 1) else {
+            return true;
+        };
+        let admins = self.cluster.admins;
+        let is_unload_barrier = next.kind == StepKind::Purge;
+        // A step whose nodes have all left may have had the Admin APIs.
+        let is_admin_fence =
+            (step.members & admins != 0 || step.members == 0) && next.members & admins == 0;
+        let needs_scan =
+            (is_unload_barrier || is_admin_fence) && !self.setup.has_mutant(Mutant::SkipAdminFence);
+        if needs_scan && !self.has_fresh_empty_scan(operation) {
             return false;
         }
-        let here = self.cluster.registered();
-        let drained = |n| {
-            self.heard(n)
-                .is_some_and(|r| !r.old || self.setup.is(Mutant::OldWorkersIgnored))
-        };
-        !purges || nodes(operation.touched(&[StepKind::Disable]) & here).all(drained)
+
+        let disabled_nodes =
+            operation.dispatched_in(&[StepKind::Disable]) & self.cluster.registered();
+        !is_unload_barrier || nodes(disabled_nodes).all(|node| self.is_drained(node))
+    }
+
+    fn is_drained(&self, node: usize) -> bool {
+        self.current_report(node).is_some_and(|report| {
+            !report.old_workers || self.setup.has_mutant(Mutant::OldWorkersIgnored)
+        })
     }
 
     /// Dispatches nodes; for a reload only one at a time. A node that gave up in a step that must succeed tries again.
     fn dispatch(&self, id: usize, operation: &Operation, step: &Step) -> Option<Command> {
-        let acting = step.open() & step.granted();
-        let gave_up = |n: &usize| self.answer(*n, step.grants[*n]).is_some_and(|r| r.failed);
-        let again = nodes(acting).filter(gave_up).map(bit).sum::<Mask>();
-        let again = if step.kind.waits_for_ever() { again } else { 0 };
-        let waiting = step.open() & !acting;
-        let free = match (step.kind.reloads(), acting) {
-            (true, 0) => lowest(waiting),
-            (true, _) => 0,
-            (false, _) => waiting,
+        let acting = step.unsettled() & step.dispatched();
+        let waiting = step.unsettled() & !acting;
+        let mut nodes = if !step.kind.reloads() {
+            waiting
+        } else if acting == 0 {
+            lowest(waiting)
+        } else {
+            0
         };
-        let nodes = again | free;
+        if step.kind.must_succeed() {
+            let failed = nodes_where(|node| {
+                self.report_for_grant(node, step.grants[node])
+                    .is_some_and(|report| report.failed)
+            });
+            nodes |= acting & failed;
+        }
         (nodes != 0).then_some(Command::Dispatch {
             operation: id,
             step: operation.cursor,
@@ -174,15 +200,16 @@ impl Round<'_> {
         })
     }
 
-    fn is_proven(&self, kind: Kind, step: StepKind, answer: &Report) -> bool {
-        let listed = answer.listed && !self.setup.is(Mutant::ListedCountsAsGone);
-        let gone = !answer.enabled && !answer.loaded && !listed;
+    /// Whether a report shows that its node has completed a step.
+    fn is_proven(&self, kind: Kind, step: StepKind, report: &Report) -> bool {
+        let listed = report.listed && !self.setup.has_mutant(Mutant::ListedCountsAsGone);
+        let is_unloaded = !report.enabled && !report.loaded && !listed;
         match step {
-            StepKind::Stage => answer.files,
-            StepKind::Enable => answer.enabled,
-            StepKind::Restore if kind == Kind::Remove => answer.enabled,
-            StepKind::Disable | StepKind::Restore => gone,
-            StepKind::Purge | StepKind::Unstage => gone && !answer.files,
+            StepKind::Stage => report.has_files,
+            StepKind::Enable => report.enabled,
+            StepKind::Restore if kind == Kind::Remove => report.enabled,
+            StepKind::Disable | StepKind::Restore => is_unloaded,
+            StepKind::Purge | StepKind::Unstage => is_unloaded && !report.has_files,
             StepKind::Detach | StepKind::Reattach => false,
         }
     }

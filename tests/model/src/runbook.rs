@@ -1,43 +1,58 @@
-//! The steps of an operation, as its proposer expands them.
+//! Expands a request into the steps of an operation, as the product's runbook does.
+//!
+//! Users can create entities through any node whose Admin API knows the plugin. So these nodes
+//! enable it last and disable it first.
 
 use crate::cluster::{Cluster, Kind, Operation, Step, StepKind};
-use crate::mask::{Mask, bit, nodes};
+use crate::mask::Mask;
 use crate::setup::{Mutant, Setup};
 
+/// When the nodes with an Admin API change.
+#[derive(Clone, Copy)]
+enum Order {
+    AdminsFirst,
+    AdminsLast,
+}
+
+/// The steps of a new operation on all nodes that stay in the group.
 pub fn expand(setup: &Setup, cluster: &Cluster, kind: Kind) -> Vec<Step> {
-    let all = cluster.staying();
+    let nodes = cluster.staying();
     match kind {
         Kind::Install => {
-            let stage = Step::new(StepKind::Stage, all);
-            let [first, then] = waves(cluster, all, false);
-            let enable = filled(StepKind::Enable, [first, then]);
-            std::iter::once(stage).chain(enable).collect()
+            let mut steps = vec![Step::new(StepKind::Stage, nodes)];
+            steps.extend(waves(cluster, StepKind::Enable, nodes, Order::AdminsLast));
+            steps
         }
-        Kind::Remove => remove(setup, cluster, all),
+        Kind::Remove => removal_steps(setup, cluster, nodes),
     }
 }
 
-fn remove(setup: &Setup, cluster: &Cluster, all: Mask) -> Vec<Step> {
-    let order = waves(cluster, all, !setup.is(Mutant::DisableOrderReversed));
-    let disable = filled(StepKind::Disable, order);
-    let detach = std::iter::once(Step::new(StepKind::Detach, 0));
-    detach
-        .chain(disable)
-        .chain([Step::new(StepKind::Purge, all)])
-        .collect()
-}
-
-/// Waves that do not mix nodes with and without an Admin API.
-fn waves(cluster: &Cluster, all: Mask, admin_first: bool) -> [Mask; 2] {
-    let admins = all & cluster.admins;
-    if admin_first {
-        [admins, all & !admins]
+fn removal_steps(setup: &Setup, cluster: &Cluster, nodes: Mask) -> Vec<Step> {
+    let order = if setup.has_mutant(Mutant::DisableOrderReversed) {
+        Order::AdminsLast
     } else {
-        [all & !admins, admins]
-    }
+        Order::AdminsFirst
+    };
+    // `Detach` has no nodes, because the applier performs it.
+    let mut steps = vec![Step::new(StepKind::Detach, 0)];
+    steps.extend(waves(cluster, StepKind::Disable, nodes, order));
+    steps.push(Step::new(StepKind::Purge, nodes));
+    steps
 }
 
-fn filled(kind: StepKind, waves: [Mask; 2]) -> impl Iterator<Item = Step> {
+/// One step for the nodes with an Admin API and one for the others, unless it would be empty.
+fn waves(
+    cluster: &Cluster,
+    kind: StepKind,
+    nodes: Mask,
+    order: Order,
+) -> impl Iterator<Item = Step> {
+    let admins = nodes & cluster.admins;
+    let others = nodes & !admins;
+    let waves = match order {
+        Order::AdminsFirst => [admins, others],
+        Order::AdminsLast => [others, admins],
+    };
     waves
         .into_iter()
         .filter(|wave| *wave != 0)
@@ -46,30 +61,34 @@ fn filled(kind: StepKind, waves: [Mask; 2]) -> impl Iterator<Item = Step> {
 
 /// All steps again, because an entity appeared after the detach barrier.
 pub fn detach_again(setup: &Setup, cluster: &Cluster, operation: &Operation) -> Vec<Step> {
-    remove(
-        setup,
-        cluster,
-        operation.members() & cluster.registered() | cluster.staying(),
-    )
+    let former_members = operation.members() & cluster.registered();
+    removal_steps(setup, cluster, former_members | cluster.staying())
 }
 
 /// The steps that restore the former state, in the reverse order of the changes.
 pub fn rollback(cluster: &Cluster, operation: &Operation) -> Vec<Step> {
-    let here: Mask = nodes(cluster.staying()).map(bit).sum();
+    let staying = cluster.staying();
+    let mut steps = Vec::new();
     match operation.kind {
         Kind::Install => {
-            let enabled = operation.touched(&[StepKind::Enable]) & here;
-            let staged = operation.touched(&[StepKind::Stage, StepKind::Enable]) & here;
-            let restore = filled(StepKind::Restore, [enabled, 0]);
-            restore
-                .chain([Step::new(StepKind::Unstage, staged)])
-                .collect()
+            let enabled = operation.dispatched_in(&[StepKind::Enable]) & staying;
+            let staged = operation.dispatched_in(&[StepKind::Stage, StepKind::Enable]) & staying;
+            if enabled != 0 {
+                steps.push(Step::new(StepKind::Restore, enabled));
+            }
+            steps.push(Step::new(StepKind::Unstage, staged));
         }
-        Kind::Remove if operation.is_untouched() => Vec::new(),
+        Kind::Remove if operation.is_untouched() => {}
         Kind::Remove => {
-            let dropped = operation.touched(&[StepKind::Disable]) & here;
-            let restore = filled(StepKind::Restore, waves(cluster, dropped, false));
-            restore.chain([Step::new(StepKind::Reattach, 0)]).collect()
+            let disabled = operation.dispatched_in(&[StepKind::Disable]) & staying;
+            steps.extend(waves(
+                cluster,
+                StepKind::Restore,
+                disabled,
+                Order::AdminsLast,
+            ));
+            steps.push(Step::new(StepKind::Reattach, 0));
         }
     }
+    steps
 }

@@ -1,24 +1,27 @@
-//! The bounded configurations to check.
+//! The scenarios that the model checker explores.
+//!
+//! The number of states grows quickly with each node and fault. So each scenario combines only a few
+//! faults, and lists the goals that must be reachable with them.
 
 use crate::cluster::Kind;
 use crate::mask::Mask;
 use crate::setup::{Budget, Goal, Setup};
 
-/// Node 0 has an Admin API and node 1 has none. Each configuration decides about node 2.
-const FIRST: Mask = 0b001;
-const PAIR: Mask = 0b011;
-const OUTER: Mask = 0b101;
+// Sets of nodes. Unless a scenario sets `admins`, only node 0 has an Admin API.
+const NODE_0: Mask = 0b001;
+const NODES_0_1: Mask = 0b011;
+const NODES_0_2: Mask = 0b101;
 const ALL_THREE: Mask = 0b111;
 
-const AGAIN: &[Goal] = &[Goal::Done, Goal::RecreatedThenDone];
-const BACK: &[Goal] = &[Goal::Done, Goal::Aborted, Goal::Compensated];
-const LEFT: &[Goal] = &[Goal::Done, Goal::LeftThenDone];
-const JOINED: &[Goal] = &[Goal::Done, Goal::JoinedThenDone];
+const RECREATION_GOALS: &[Goal] = &[Goal::Done, Goal::RecreatedThenDone];
+const ABORT_GOALS: &[Goal] = &[Goal::Done, Goal::Aborted, Goal::Compensated];
+const LEAVE_GOALS: &[Goal] = &[Goal::Done, Goal::LeftThenDone];
+const JOIN_GOALS: &[Goal] = &[Goal::Done, Goal::JoinedThenDone];
 
-const NOTHING: Budget = Budget {
+const NO_FAULTS: Budget = Budget {
     crashes: 0,
     recreations: 0,
-    late: 0,
+    delayed: 0,
     depositions: 0,
     stale: 0,
     joins: 0,
@@ -26,18 +29,18 @@ const NOTHING: Budget = Budget {
     leaves: 0,
     aborts: 0,
     silences: 0,
-    unproven: 0,
+    failed_proofs: 0,
 };
 
 /// A removal from two nodes with one entity.
 const REMOVE: Setup = Setup {
     name: "remove",
-    admins: FIRST,
-    members: PAIR,
+    admins: NODE_0,
+    members: NODES_0_1,
     installed: true,
     entities: 0b01,
-    asks: &[Kind::Remove],
-    budget: NOTHING,
+    requests: &[Kind::Remove],
+    budget: NO_FAULTS,
     goals: &[Goal::Done],
     mutant: None,
 };
@@ -46,7 +49,7 @@ const INSTALL: Setup = Setup {
     name: "install",
     installed: false,
     entities: 0,
-    asks: &[Kind::Install],
+    requests: &[Kind::Install],
     goals: &[Goal::Installed],
     ..REMOVE
 };
@@ -58,13 +61,13 @@ pub const ALL: &[Setup] = &[
         name: "remove, crash",
         budget: Budget {
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         ..REMOVE
     },
     Setup {
         name: "remove, two admins",
-        admins: OUTER,
+        admins: NODES_0_2,
         members: ALL_THREE,
         ..REMOVE
     },
@@ -72,20 +75,20 @@ pub const ALL: &[Setup] = &[
         name: "re-create",
         budget: Budget {
             recreations: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: AGAIN,
+        goals: RECREATION_GOALS,
         ..REMOVE
     },
     Setup {
         name: "re-create, two admins",
-        admins: OUTER,
-        members: OUTER,
+        admins: NODES_0_2,
+        members: NODES_0_2,
         budget: Budget {
             recreations: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: AGAIN,
+        goals: RECREATION_GOALS,
         ..REMOVE
     },
     Setup {
@@ -93,27 +96,27 @@ pub const ALL: &[Setup] = &[
         budget: Budget {
             recreations: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: AGAIN,
+        goals: RECREATION_GOALS,
         ..REMOVE
     },
     Setup {
         name: "abort",
         budget: Budget {
             aborts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: BACK,
+        goals: ABORT_GOALS,
         ..REMOVE
     },
     Setup {
         name: "abort, re-create",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             aborts: 1,
             recreations: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         goals: &[
             Goal::Done,
@@ -125,58 +128,58 @@ pub const ALL: &[Setup] = &[
     },
     Setup {
         name: "abort, late",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             aborts: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
-        goals: BACK,
+        goals: ABORT_GOALS,
         ..REMOVE
     },
     Setup {
         name: "depose",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             depositions: 1,
             stale: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         ..REMOVE
     },
     Setup {
         name: "depose, abort",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             depositions: 1,
             stale: 1,
             aborts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: BACK,
+        goals: ABORT_GOALS,
         ..REMOVE
     },
     Setup {
         name: "depose, abort, two admins",
-        admins: OUTER,
-        members: OUTER,
+        admins: NODES_0_2,
+        members: NODES_0_2,
         budget: Budget {
             depositions: 1,
             aborts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: BACK,
+        goals: ABORT_GOALS,
         ..REMOVE
     },
     Setup {
         name: "join",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             joins: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: JOINED,
+        goals: JOIN_GOALS,
         ..REMOVE
     },
     Setup {
@@ -184,37 +187,37 @@ pub const ALL: &[Setup] = &[
         budget: Budget {
             decommissions: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: LEFT,
+        goals: LEAVE_GOALS,
         ..REMOVE
     },
     Setup {
         name: "leave",
         budget: Budget {
             leaves: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: LEFT,
+        goals: LEAVE_GOALS,
         ..REMOVE
     },
     Setup {
         name: "leave, two admins",
-        admins: OUTER,
-        members: OUTER,
+        admins: NODES_0_2,
+        members: NODES_0_2,
         budget: Budget {
             leaves: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: LEFT,
+        goals: LEAVE_GOALS,
         ..REMOVE
     },
     Setup {
         name: "install, leave",
         budget: Budget {
             leaves: 1,
-            unproven: 1,
-            ..NOTHING
+            failed_proofs: 1,
+            ..NO_FAULTS
         },
         goals: &[Goal::Installed, Goal::RolledBack, Goal::LeftThenInstalled],
         ..INSTALL
@@ -223,35 +226,35 @@ pub const ALL: &[Setup] = &[
     Setup {
         name: "install, faults",
         budget: Budget {
-            unproven: 1,
+            failed_proofs: 1,
             crashes: 1,
             aborts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         goals: &[Goal::Installed, Goal::RolledBack, Goal::Aborted],
         ..INSTALL
     },
     Setup {
         name: "install, join",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             joins: 1,
             aborts: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         goals: &[Goal::Installed, Goal::Aborted],
         ..INSTALL
     },
     Setup {
         name: "install, then remove",
-        members: FIRST,
-        asks: &[Kind::Install, Kind::Remove],
+        members: NODE_0,
+        requests: &[Kind::Install, Kind::Remove],
         budget: Budget {
             depositions: 1,
             stale: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         goals: &[Goal::Installed, Goal::Done],
         ..INSTALL
@@ -265,7 +268,7 @@ pub const LARGE: &[Setup] = &[
         budget: Budget {
             leaves: 1,
             aborts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         goals: &[Goal::LeftThenDone, Goal::Aborted, Goal::LeftThenCompensated],
         ..REMOVE
@@ -275,9 +278,9 @@ pub const LARGE: &[Setup] = &[
         budget: Budget {
             leaves: 1,
             recreations: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: LEFT,
+        goals: LEAVE_GOALS,
         ..REMOVE
     },
     Setup {
@@ -285,42 +288,42 @@ pub const LARGE: &[Setup] = &[
         budget: Budget {
             leaves: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: LEFT,
+        goals: LEAVE_GOALS,
         ..REMOVE
     },
     Setup {
         name: "join, crash",
-        members: FIRST,
+        members: NODE_0,
         budget: Budget {
             joins: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: JOINED,
+        goals: JOIN_GOALS,
         ..REMOVE
     },
     Setup {
         name: "abort, silence",
-        admins: OUTER,
-        members: OUTER,
+        admins: NODES_0_2,
+        members: NODES_0_2,
         budget: Budget {
             aborts: 1,
             silences: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        goals: BACK,
+        goals: ABORT_GOALS,
         ..REMOVE
     },
     Setup {
         name: "join, re-create",
-        admins: PAIR,
-        members: FIRST,
+        admins: NODES_0_1,
+        members: NODE_0,
         budget: Budget {
             joins: 1,
             recreations: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         goals: &[Goal::Done, Goal::JoinedThenDone, Goal::RecreatedThenDone],
         ..REMOVE
@@ -330,8 +333,8 @@ pub const LARGE: &[Setup] = &[
         budget: Budget {
             depositions: 1,
             stale: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         ..REMOVE
     },
@@ -345,33 +348,33 @@ pub const ENDLESS: &[Setup] = &[
         budget: Budget {
             leaves: 1,
             aborts: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         goals: &[],
         ..REMOVE
     },
     Setup {
         name: "abort, silence, late",
-        admins: OUTER,
-        members: OUTER,
+        admins: NODES_0_2,
+        members: NODES_0_2,
         budget: Budget {
             aborts: 1,
             silences: 1,
-            late: 1,
-            ..NOTHING
+            delayed: 1,
+            ..NO_FAULTS
         },
         goals: &[],
         ..REMOVE
     },
     Setup {
         name: "everything",
-        admins: OUTER,
+        admins: NODES_0_2,
         entities: 0b11,
         budget: Budget {
             crashes: 1,
             recreations: 1,
-            late: 1,
+            delayed: 1,
             depositions: 1,
             stale: 1,
             joins: 1,
@@ -379,7 +382,7 @@ pub const ENDLESS: &[Setup] = &[
             leaves: 1,
             aborts: 1,
             silences: 1,
-            unproven: 1,
+            failed_proofs: 1,
         },
         goals: &[],
         ..REMOVE

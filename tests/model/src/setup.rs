@@ -1,4 +1,5 @@
-//! The setup of a run: its initial state, the number of faults of each kind, and the planted bug.
+//! Describes one run of the model checker: the initial state, the number of faults of each kind, the
+//! states to reach, and the planted bug.
 
 use crate::cluster::Kind;
 use crate::mask::Mask;
@@ -16,7 +17,7 @@ pub struct Setup {
     /// Plugin entities that exist at the beginning, a bit each.
     pub entities: Mask,
     /// Requests of users, in this order. One can be made before the last one has ended.
-    pub asks: &'static [Kind],
+    pub requests: &'static [Kind],
     pub budget: Budget,
     /// States that must be reached; otherwise the run proves nothing.
     pub goals: &'static [Goal],
@@ -24,11 +25,11 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub fn is(&self, mutant: Mutant) -> bool {
+    pub fn has_mutant(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
     }
 
-    pub fn with(self, mutant: Mutant) -> Self {
+    pub fn with_mutant(self, mutant: Mutant) -> Self {
         Self {
             mutant: Some(mutant),
             ..self
@@ -44,7 +45,7 @@ pub struct Budget {
     /// A user creates an entity through a Kong that still runs the plugin.
     pub recreations: u8,
     /// A proposal is delayed: others are committed before it, or it is lost.
-    pub late: u8,
+    pub delayed: u8,
     /// The leader is replaced and does not know it.
     pub depositions: u8,
     /// Proposals of the former leader, based on what it last knew.
@@ -55,22 +56,26 @@ pub struct Budget {
     pub decommissions: u8,
     /// A node is asked to leave.
     pub leaves: u8,
+    /// A user aborts the running operation.
     pub aborts: u8,
     /// A node is unreachable for longer than a lease and its margin.
     pub silences: u8,
     /// The verification after a reload fails.
-    pub unproven: u8,
+    pub failed_proofs: u8,
 }
 
 /// A state that must be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     Installed,
+    /// An install failed and was rolled back.
     RolledBack,
+    /// A removal succeeded.
     Done,
     Aborted,
+    /// An aborted removal restored the plugin and its entities.
     Compensated,
-    /// An entity was re-created after the first barrier, and the removal still succeeded.
+    /// An entity was re-created after the detach barrier, and the removal still succeeded.
     RecreatedThenDone,
     /// A node joined while the plugin was being disabled, and the removal still succeeded.
     JoinedThenDone,
@@ -97,30 +102,42 @@ impl Goal {
     }
 }
 
-/// A bug to plant.
+/// A bug to plant. Each leaves out one guard, and a test shows that an invariant then fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
+    /// `apply` trusts that the operation is still at the step that the proposer saw.
     GuardOnlyAtPropose,
-    SkipF2,
+    /// The Admin API fence and the unload barrier wait for no scan.
+    SkipAdminFence,
+    /// Nodes without an Admin API drop the plugin first.
     DisableOrderReversed,
+    /// Any answer to a grant counts as proof.
     AppliedCountsAsVerified,
+    /// Files are deleted while old workers need them.
     OldWorkersIgnored,
+    /// An agent accepts the spec before its current one.
     FenceOffByOne,
+    /// A restarted agent accepts any spec.
     FenceForgotten,
+    /// Reports count that are from before a restart, or from a decommissioned node.
     NoIncarnationCheck,
+    /// The applier deletes entities that were not recorded.
     DeleteByName,
+    /// Nodes that join take no part in the running operation.
     FrozenMembers,
+    /// Nodes that join take no part in a running removal.
     JoinerStraightToActive,
-    AbortAfterB2,
+    /// A removal can be aborted while files are being deleted.
+    AbortAfterUnloadBarrier,
     /// The fence counts a scan that began before the last node dropped the plugin, if its result arrives later.
     FenceByArrival,
     /// A node that joins after the point of no return gets the spec from before the removal.
-    JoinerEnabledAfterB2,
+    JoinerEnabledAfterUnloadBarrier,
     /// A rollback can leave out nodes that were dispatched, if its proposer did not know about them.
     RollbackUnchecked,
-    /// A node counts as done when no worker has the plugin, although its directive still lists it.
+    /// A node counts as done when no worker has the plugin, although its kong.conf still lists it.
     ListedCountsAsGone,
-    /// A node keeps running a plugin that its directive no longer lists.
+    /// A node keeps running a plugin that its kong.conf no longer lists.
     UnlistedLeftRunning,
     /// A lease is renewed with the node's stream, even if the node still works on a former task.
     LeaseOfTheStream,

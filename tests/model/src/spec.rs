@@ -1,4 +1,4 @@
-//! The spec of each node, computed from the replicated state like in the product.
+//! The model's `node_spec`: computes the desired state of a node from the replicated state.
 
 use crate::cluster::{Cluster, Kind, Operation, Phase, StepKind, StepPhase};
 use crate::mask::Mask;
@@ -7,10 +7,14 @@ use crate::setup::{Mutant, Setup};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Spec {
     pub generation: u8,
-    /// 0 if the spec does not name the plugin, which then stays as it is.
+    /// Identifies the decision behind the spec. 0 if the spec does not name the plugin, which the
+    /// agent then leaves alone.
     pub grant: u8,
+    /// The plugin's files should be on the node.
     pub staged: bool,
+    /// Kong should have loaded the plugin.
     pub enabled: bool,
+    /// Present only in the applier's spec.
     pub task: Option<Task>,
 }
 
@@ -20,45 +24,54 @@ pub struct Task {
     pub grant: u8,
     /// The entities to delete or to re-create.
     pub entities: Mask,
-    pub back: bool,
+    /// Whether to re-create the entities instead of deleting them.
+    pub recreates: bool,
 }
 
 impl Spec {
     /// Whether another spec requests the same, regardless of its generation.
-    pub fn asks_as(&self, other: &Self) -> bool {
-        Self {
-            generation: 0,
-            ..*self
-        } == Self {
-            generation: 0,
+    pub fn has_same_content(&self, other: &Self) -> bool {
+        let at_same_generation = Self {
+            generation: self.generation,
             ..*other
-        }
+        };
+        *self == at_same_generation
     }
 }
 
+/// Starts from the group's state, and applies each step for which the node was dispatched.
 pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
     let mut spec = Spec {
         generation: cluster.generation,
         ..Spec::default()
     };
-    if cluster.boots[node] == 0 {
+    if !cluster.is_registered(node) {
         return spec;
     }
-    let live = cluster.live().map(|(_, operation)| operation);
-    if cluster.leaving[node] != 0 {
+    let operation = cluster.running_operation().map(|(_, operation)| operation);
+    if cluster.is_leaving(node) {
         // A leaving node removes everything, but can still work on entities, which belong to the group.
         spec.grant = cluster.leaving[node];
-        spec.task = live.and_then(|operation| task(operation, node));
+        spec.task = operation.and_then(|operation| entity_task(operation, node));
         return spec;
     }
+
     if cluster.installed {
-        (spec.grant, spec.staged, spec.enabled) = (cluster.rest, true, true);
+        spec.grant = cluster.idle_grant;
+        spec.staged = true;
+        spec.enabled = true;
     }
-    let Some(operation) = live else { return spec };
-    if is_leaving(operation) && !setup.is(Mutant::JoinerEnabledAfterB2) {
+    let Some(operation) = operation else {
+        return spec;
+    };
+    if is_past_unload_barrier(operation)
+        && !setup.has_mutant(Mutant::JoinerEnabledAfterUnloadBarrier)
+    {
         // A node that joins when all others have dropped the plugin does not get it.
-        (spec.staged, spec.enabled) = (false, false);
+        spec.staged = false;
+        spec.enabled = false;
     }
+
     for step in &operation.steps {
         let grant = step.grants[node];
         if grant == 0 {
@@ -67,9 +80,14 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
         spec.grant = grant;
         match step.kind {
             StepKind::Stage => spec.staged = true,
-            StepKind::Enable => (spec.staged, spec.enabled) = (true, true),
-            StepKind::Disable => (spec.staged, spec.enabled) = (true, false),
-            StepKind::Purge | StepKind::Unstage => (spec.staged, spec.enabled) = (false, false),
+            StepKind::Enable | StepKind::Disable => {
+                spec.staged = true;
+                spec.enabled = step.kind == StepKind::Enable;
+            }
+            StepKind::Purge | StepKind::Unstage => {
+                spec.staged = false;
+                spec.enabled = false;
+            }
             StepKind::Restore => {
                 spec.enabled = operation.kind == Kind::Remove;
                 spec.staged = true;
@@ -77,33 +95,34 @@ pub fn node_spec(setup: &Setup, cluster: &Cluster, node: usize) -> Spec {
             StepKind::Detach | StepKind::Reattach => {}
         }
     }
-    spec.task = task(operation, node);
+    spec.task = entity_task(operation, node);
     spec
 }
 
 /// Whether all nodes have dropped the plugin, so that only its files are left.
-fn is_leaving(operation: &Operation) -> bool {
+fn is_past_unload_barrier(operation: &Operation) -> bool {
     operation.kind == Kind::Remove
         && operation.phase == Phase::Progressing
         && operation
-            .current()
+            .current_step()
             .is_none_or(|s| s.kind == StepKind::Purge)
-        && operation.passed(StepKind::Disable)
+        && operation.has_passed(StepKind::Disable)
 }
 
-fn task(operation: &Operation, node: usize) -> Option<Task> {
+/// The node's work on entities, if it is the applier and the current step needs any.
+fn entity_task(operation: &Operation, node: usize) -> Option<Task> {
     let applier = operation.applier.filter(|a| a.node == node)?;
-    let step = operation.current()?;
-    let back = step.kind == StepKind::Reattach;
-    let running = step.phase == StepPhase::Running;
-    let wanted = match step.kind {
-        StepKind::Reattach => running,
-        StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_past_return(),
+    let step = operation.current_step()?;
+    let recreates = step.kind == StepKind::Reattach;
+    let is_running = step.phase == StepPhase::Running;
+    let has_work = match step.kind {
+        StepKind::Reattach => is_running,
+        StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_irreversible(),
         _ => false,
     };
-    wanted.then_some(Task {
+    has_work.then_some(Task {
         grant: applier.grant,
         entities: operation.recorded,
-        back,
+        recreates,
     })
 }

@@ -1,13 +1,16 @@
-//! The complete state of the model.
+//! The complete state of the model: the log's state, the leader's memory, the nodes and the entities.
+//!
+//! The checker clones a [`World`] for each event. The parts that most events leave alone are shared
+//! through `Arc`.
 
 use std::sync::Arc;
 
 use crate::apply::apply;
 use crate::cluster::{Applier, Cluster};
 use crate::command::Command;
-use crate::laws::{self, Law, Seen};
+use crate::laws::{self, History, Invariant};
 use crate::machine::{Machine, Report};
-use crate::mask::{Mask, NODES, bit, has, nodes};
+use crate::mask::{Mask, NODES, has, nodes, nodes_where};
 use crate::plan::{Inventory, Round};
 use crate::setup::{Budget, Mutant, Setup};
 use crate::spec::node_spec;
@@ -19,14 +22,14 @@ pub struct World {
     pub inventory: Arc<Inventory>,
     pub deposed: Option<Arc<Deposed>>,
     /// Proposals that are not committed yet.
-    pub late: Vec<Command>,
+    pub delayed: Vec<Command>,
     pub machines: [Machine; NODES],
     /// Plugin entities in the group's store.
     pub entities: Mask,
     /// How many requests users have made so far.
-    pub asked: usize,
+    pub requests_made: usize,
     pub budget: Budget,
-    pub seen: Seen,
+    pub history: History,
 }
 
 /// A former leader that does not know that it was replaced, with what it last knew.
@@ -37,8 +40,9 @@ pub struct Deposed {
 }
 
 impl World {
+    /// The first state: each member has registered, matches its spec, and has reported that.
     pub fn new(setup: &Setup) -> Self {
-        let boots = std::array::from_fn(|n| u8::from(has(setup.members, n)));
+        let boots = std::array::from_fn(|node| u8::from(has(setup.members, node)));
         let cluster = Cluster {
             generation: 1,
             admins: setup.admins,
@@ -46,23 +50,23 @@ impl World {
             gone: 0,
             leaving: [0; crate::mask::NODES],
             installed: setup.installed,
-            rest: 1,
+            idle_grant: 1,
             lock: None,
             operations: Vec::new(),
         };
-        let machines = std::array::from_fn(|n| {
-            let member = has(setup.members, n);
-            let spec = if member {
-                node_spec(setup, &cluster, n)
+        let machines = std::array::from_fn(|node| {
+            let is_member = has(setup.members, node);
+            let spec = if is_member {
+                node_spec(setup, &cluster, node)
             } else {
                 Default::default()
             };
-            let mut machine = Machine::at_rest(member && setup.installed, spec);
+            let mut machine = Machine::at_rest(is_member && setup.installed, spec);
             machine.boot = 1;
-            machine.up = member.then(|| machine.report());
+            machine.report_in_flight = is_member.then(|| machine.report());
             machine
         });
-        let reports = std::array::from_fn(|n| machines[n].up);
+        let reports = std::array::from_fn(|node| machines[node].report_in_flight);
         Self {
             inventory: Arc::new(Inventory {
                 reports,
@@ -70,12 +74,12 @@ impl World {
             }),
             cluster: Arc::new(cluster),
             deposed: None,
-            late: Vec::new(),
+            delayed: Vec::new(),
             machines,
             entities: setup.entities,
-            asked: 0,
+            requests_made: 0,
             budget: setup.budget,
-            seen: Seen::default(),
+            history: History::default(),
         }
     }
 
@@ -93,7 +97,7 @@ impl World {
             let spec = node_spec(setup, &self.cluster, node);
             self.machines[node].send(spec);
         }
-        laws::committed(self, &before, command);
+        laws::check_command(self, &before, command);
         *self.cluster != *before
     }
 
@@ -105,7 +109,7 @@ impl World {
             setup,
             cluster,
             inventory,
-            lapsed: self.lapsed(),
+            expired_leases: self.expired_leases(),
         }
         .plan()
     }
@@ -117,35 +121,35 @@ impl World {
             setup,
             cluster,
             inventory,
-            lapsed: self.lapsed(),
+            expired_leases: self.expired_leases(),
         }
         .plan()
     }
 
-    fn lapsed(&self) -> Mask {
-        (0..NODES)
-            .filter(|n| !self.machines[*n].lease)
-            .map(bit)
-            .sum()
+    /// The nodes without a lease.
+    fn expired_leases(&self) -> Mask {
+        nodes_where(|node| !self.machines[node].has_lease)
     }
 
     /// Delivers a report to the leader. Returns whether that changed anything.
-    pub fn hear(&mut self, setup: &Setup, node: usize, before: bool) -> bool {
+    pub fn deliver_report(&mut self, setup: &Setup, node: usize, from_former_boot: bool) -> bool {
         let machine = &self.machines[node];
-        let Some(report) = (if before {
-            machine.up_before
+        let report = if from_former_boot {
+            machine.stale_report_in_flight
         } else {
-            machine.up
-        }) else {
+            machine.report_in_flight
+        };
+        let Some(report) = report else {
             return false;
         };
-        let unchecked = setup.is(Mutant::NoIncarnationCheck);
-        let known = self.cluster.boots[node];
-        if (known == 0 || report.boot < known) && !unchecked {
+        let accepts_any_boot = setup.has_mutant(Mutant::NoIncarnationCheck);
+        let known_boot = self.cluster.boots[node];
+        if (known_boot == 0 || report.boot < known_boot) && !accepts_any_boot {
             return false;
         }
+
         let mut changed = false;
-        if report.boot != known {
+        if report.boot != known_boot {
             changed |= self.commit(
                 setup,
                 &Command::Register {
@@ -153,44 +157,56 @@ impl World {
                     boot: report.boot,
                 },
             );
-            if !unchecked {
+            if !accepts_any_boot {
                 // From now on the leader ignores older reports.
-                self.machines[node].up_before = None;
+                self.machines[node].stale_report_in_flight = None;
             }
         }
-        if !self.machines[node].lease && self.may_lease(setup, node, &report) {
-            self.machines[node].lease = true;
+        if !self.machines[node].has_lease && self.may_lease(setup, node, &report) {
+            self.machines[node].has_lease = true;
             changed = true;
         }
-        if self.inventory.reports[node] != Some(report) {
-            let scan = |r: &Report| r.task.map(|t| (t.grant, t.turn));
-            let former = self.inventory.reports[node].as_ref().and_then(scan);
-            let arrived = report.task.is_some() && former != scan(&report);
-            let inventory = Arc::make_mut(&mut self.inventory);
-            inventory.reports[node] = Some(report);
-            inventory.scanned |= arrived && setup.is(Mutant::FenceByArrival);
-            changed = true;
-        }
+        changed |= self.store_report(setup, node, report);
         changed
+    }
+
+    /// Puts a report into the leader's inventory. Returns whether it differs from the last one.
+    fn store_report(&mut self, setup: &Setup, node: usize, report: Report) -> bool {
+        let former = self.inventory.reports[node];
+        if former == Some(report) {
+            return false;
+        }
+
+        let inventory = Arc::make_mut(&mut self.inventory);
+        inventory.reports[node] = Some(report);
+        if setup.has_mutant(Mutant::FenceByArrival)
+            && let Some(scan) = report.task
+        {
+            let former_scan = former.and_then(|former| former.task);
+            inventory.scanned |= former_scan
+                .is_none_or(|former| former.grant != scan.grant || former.parity != scan.parity);
+        }
+        true
     }
 
     /// Whether the node gets a lease. Only the applier does, and only for its newest task.
     fn may_lease(&self, setup: &Setup, node: usize, report: &Report) -> bool {
         let machine = &self.machines[node];
         let task = machine.disk.spec.task;
-        let present = self
+        let is_current_applier = self
             .applier()
             .is_some_and(|a| a.node == node && task.is_none_or(|t| t.grant == a.grant));
-        report.boot == machine.boot && (present || setup.is(Mutant::LeaseOfTheStream))
+        report.boot == machine.boot
+            && (is_current_applier || setup.has_mutant(Mutant::LeaseOfTheStream))
     }
 
     pub fn applier(&self) -> Option<Applier> {
         self.cluster
-            .live()
+            .running_operation()
             .and_then(|(_, operation)| operation.applier)
     }
 
-    pub fn broke(&self, law: Law) -> bool {
-        self.seen.broken & (1 << law as u16) != 0
+    pub fn violates(&self, invariant: Invariant) -> bool {
+        self.history.violations & (1 << invariant as u16) != 0
     }
 }

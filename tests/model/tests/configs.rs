@@ -10,18 +10,19 @@ const SETUP: Setup = Setup {
     restarts: 1,
     mutant: None,
 };
-const LAWS: [&str; 3] = ["changes stay", "the newest stays", "applied is there"];
+const INVARIANTS: [&str; 3] = ["changes stay", "the newest stays", "applied is there"];
 
-/// The first violated invariant, with the actions that lead to it.
-fn broken(mutant: Option<Mutant>) -> (usize, Option<String>) {
+/// Checks the model. Returns its number of states, and the first violated invariant with the actions
+/// that lead to it.
+fn check_model(mutant: Option<Mutant>) -> (usize, Option<String>) {
     let checker = Setup { mutant, ..SETUP }
         .checker()
         .threads(2)
         .finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_bfs().join();
-    let found = LAWS.iter().find_map(|law| {
-        let path = checker.discovery(law)?.into_actions();
-        Some(format!("{law}: {path:?}"))
+    let violation = INVARIANTS.iter().find_map(|invariant| {
+        let path = checker.discovery(invariant)?.into_actions();
+        Some(format!("{invariant}: {path:?}"))
     });
     if mutant.is_none() {
         assert!(
@@ -29,13 +30,13 @@ fn broken(mutant: Option<Mutant>) -> (usize, Option<String>) {
             "the model never gets anywhere"
         );
     }
-    (checker.unique_state_count(), found)
+    (checker.unique_state_count(), violation)
 }
 
 #[test]
 fn no_order_of_events_loses_a_configuration() {
-    let (states, found) = broken(None);
-    assert_eq!(found, None);
+    let (states, violation) = check_model(None);
+    assert_eq!(violation, None);
     println!("{states} states");
 }
 
@@ -49,10 +50,10 @@ fn every_guard_is_needed() {
         Mutant::SameGrant,
         Mutant::NeverDone,
     ] {
-        let (_, found) = broken(Some(mutant));
+        let (_, violation) = check_model(Some(mutant));
         println!(
             "{mutant:?} violates {}",
-            found.expect("nothing showed the bug")
+            violation.expect("nothing showed the bug")
         );
     }
 }

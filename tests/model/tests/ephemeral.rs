@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_model::cluster::Kind;
 use kctl_model::ephemeral::{
-    Budget, ENDS, EXACT, GOALS, GOODBYE, LAWS, Mutant, NAMED, PROOF, Setup,
+    Budget, ENDS, EXACT, GOALS, GOODBYE, INVARIANTS, Mutant, NAMED, PROOF, Setup,
 };
 use stateright::{Checker, HasDiscoveries, Model as _};
 
@@ -12,50 +12,51 @@ use stateright::{Checker, HasDiscoveries, Model as _};
 const INSTALL: Setup = Setup {
     running: 0b11,
     names: 0b11,
-    asks: &[Kind::Install],
+    requests: &[Kind::Install],
     budget: Budget {
         starts: 2,
         stops: 2,
         cuts: 0,
-        late: 0,
+        delayed: 0,
     },
     mutant: None,
 };
 const REMOVE: Setup = Setup {
-    asks: &[Kind::Remove],
+    requests: &[Kind::Remove],
     ..INSTALL
 };
-/// One name, whose pods meet the delayed decisions about each other.
-const LATE: Setup = Setup {
+/// Pods replace each other under one name, while a decision about a former one is delayed.
+const DELAYED_DECISION: Setup = Setup {
     running: 1,
     names: 1,
     budget: Budget {
         starts: 2,
         stops: 2,
         cuts: 0,
-        late: 1,
+        delayed: 1,
     },
     ..INSTALL
 };
 /// A pod may miss a whole operation.
-const BOTH: Setup = Setup {
-    asks: &[Kind::Install, Kind::Remove],
+const INSTALL_THEN_REMOVE: Setup = Setup {
+    requests: &[Kind::Install, Kind::Remove],
     budget: Budget {
         starts: 1,
         stops: 1,
         cuts: 1,
-        late: 0,
+        delayed: 0,
     },
     ..INSTALL
 };
-const THREE: Setup = Setup {
+/// Three pods, of which one may end and one may lose its connection.
+const THREE_PODS: Setup = Setup {
     running: 0b111,
     names: 0b111,
     budget: Budget {
         starts: 0,
         stops: 1,
         cuts: 1,
-        late: 0,
+        delayed: 0,
     },
     ..INSTALL
 };
@@ -71,55 +72,56 @@ fn check(setup: Setup) -> impl Checker<Setup> {
 
 #[test]
 fn no_order_of_arrivals_and_departures_violates_an_invariant() {
-    let mut missing = BTreeSet::from(GOALS);
+    let mut missed_goals = BTreeSet::from(GOALS);
     for setup in [
         INSTALL,
         REMOVE,
-        LATE,
+        DELAYED_DECISION,
         Setup {
-            asks: &[Kind::Remove],
-            ..LATE
+            requests: &[Kind::Remove],
+            ..DELAYED_DECISION
         },
-        BOTH,
-        THREE,
+        INSTALL_THEN_REMOVE,
+        THREE_PODS,
     ] {
         let checker = check(setup);
         println!("{:>8} states in {setup:?}", checker.unique_state_count());
-        for law in LAWS {
+        for invariant in INVARIANTS {
             assert_eq!(
-                checker.discovery(law).map(|path| path.into_actions()),
+                checker.discovery(invariant).map(|path| path.into_actions()),
                 None,
-                "{law} in {setup:?}"
+                "{invariant} in {setup:?}"
             );
         }
-        missing.retain(|goal| checker.discovery(goal).is_none());
+        missed_goals.retain(|goal| checker.discovery(goal).is_none());
     }
-    assert!(missing.is_empty(), "never reached: {missing:?}");
+    assert!(missed_goals.is_empty(), "never reached: {missed_goals:?}");
 }
 
 #[test]
 fn every_guard_is_needed() {
-    for (mutant, setup, laws) in [
+    // Each row has a planted bug, a scenario that reveals it, and the invariants that may catch it.
+    for (mutant, setup, invariants) in [
         (Mutant::EmptyWavePasses, INSTALL, &[PROOF][..]),
         (Mutant::NoRefill, INSTALL, &[ENDS]),
         (Mutant::GoneNodeStays, INSTALL, &[PROOF, ENDS]),
         (Mutant::ArrivalSkipsOperation, INSTALL, &[ENDS]),
         (Mutant::SilentNodeUnnamed, REMOVE, &[NAMED]),
         (Mutant::ReturnerKeepsRemoved, REMOVE, &[EXACT]),
-        (Mutant::KnownKeepsRemoved, LATE, &[EXACT]),
-        (Mutant::SpecUnmentioned, BOTH, &[EXACT]),
+        (Mutant::KnownKeepsRemoved, DELAYED_DECISION, &[EXACT]),
+        (Mutant::SpecUnmentioned, INSTALL_THEN_REMOVE, &[EXACT]),
         (Mutant::StaleGoodbyeCounts, INSTALL, &[GOODBYE]),
-        (Mutant::FormerVerdictCounts, LATE, &[PROOF]),
-        (Mutant::FormerLeftoverCounts, LATE, &[EXACT]),
+        (Mutant::FormerVerdictCounts, DELAYED_DECISION, &[PROOF]),
+        (Mutant::FormerLeftoverCounts, DELAYED_DECISION, &[EXACT]),
     ] {
         let checker = check(Setup {
             mutant: Some(mutant),
             ..setup
         });
-        let found = laws
+        let violation = invariants
             .iter()
-            .find_map(|law| Some((law, checker.discovery(law)?.into_actions())));
-        let (law, path) = found.unwrap_or_else(|| panic!("nothing showed {mutant:?}"));
-        println!("{mutant:?} violates {law}: {path:?}");
+            .find_map(|invariant| Some((invariant, checker.discovery(invariant)?.into_actions())));
+        let (invariant, path) = violation.unwrap_or_else(|| panic!("nothing showed {mutant:?}"));
+        println!("{mutant:?} violates {invariant}: {path:?}");
     }
 }

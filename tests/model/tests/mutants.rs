@@ -7,26 +7,28 @@ use kctl_model::check::{Outcome, run};
 use kctl_model::scenario;
 use kctl_model::setup::Mutant;
 
+/// Checks the scenario with this name, with a bug planted.
 fn plant(mutant: Mutant, name: &str) -> Outcome {
     let all = [scenario::ALL, scenario::LARGE, scenario::ENDLESS].concat();
     let setup = all.iter().find(|s| s.name == name).unwrap();
-    run(setup.with(mutant), None)
+    run(setup.with_mutant(mutant), None)
 }
 
+/// Defines one test for each line `test_name: Mutant in "scenario", "what the bug does";`.
 macro_rules! mutants {
     ($($test:ident: $mutant:ident in $name:literal, $what:literal;)*) => { $(
         #[test]
         fn $test() {
             let outcome = plant(Mutant::$mutant, $name);
-            let (law, path) = outcome.broken.first().expect(concat!("nothing showed that ", $what));
-            println!("{law} after {} actions in {:?}: {}", path.lines().count(), $name, $what);
+            let (invariant, path) = outcome.violations.first().expect(concat!("nothing showed that ", $what));
+            println!("{invariant} after {} actions in {:?}: {}", path.lines().count(), $name, $what);
         }
     )* };
 }
 
 mutants! {
     guard_only_at_propose: GuardOnlyAtPropose in "abort, late", "apply trusts the proposer";
-    skip_f2: SkipF2 in "re-create", "no scan after the last node with an Admin API dropped the plugin";
+    skip_admin_fence: SkipAdminFence in "re-create", "no scan after the last node with an Admin API dropped the plugin";
     disable_order_reversed: DisableOrderReversed in "remove", "nodes without an Admin API drop it first";
     applied_counts_as_verified: AppliedCountsAsVerified in "remove", "an answer counts as verified";
     old_workers_ignored: OldWorkersIgnored in "remove", "files are deleted while old workers need them";
@@ -39,9 +41,9 @@ mutants! {
     delete_by_name: DeleteByName in "remove", "entities are deleted that were not recorded";
     frozen_members: FrozenMembers in "join", "nodes that join take no part in running operations";
     joiner_straight_to_active: JoinerStraightToActive in "join", "nodes that join take no part in removals";
-    abort_after_b2: AbortAfterB2 in "abort", "a removal is aborted while files are deleted";
+    abort_after_unload_barrier: AbortAfterUnloadBarrier in "abort", "a removal is aborted while files are deleted";
     fence_by_arrival: FenceByArrival in "re-create", "a scan counts that began too early";
-    joiner_enabled_after_b2: JoinerEnabledAfterB2 in "join", "a node that joins last gets the plugin";
+    joiner_enabled_after_unload_barrier: JoinerEnabledAfterUnloadBarrier in "join", "a node that joins last gets the plugin";
     rollback_unchecked: RollbackUnchecked in "install, join", "a rollback leaves out a dispatched node";
     listed_counts_as_gone: ListedCountsAsGone in "install, faults", "a node counts as done that still lists the plugin";
     unlisted_left_running: UnlistedLeftRunning in "install, faults", "a node keeps running what it no longer lists";

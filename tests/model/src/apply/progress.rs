@@ -1,73 +1,81 @@
-//! The progress of an operation: dispatches, verdicts, barriers and appliers.
+//! Applies the commands that move an operation of the model forward: dispatches, verdicts, barriers
+//! and appliers. Most work on a copy of the operation, so that a rejection changes nothing.
 
-use super::{Applied, Rejected, guard};
+use super::{ApplyResult, Rejected, guard};
 use crate::cluster::{Applier, Cluster, Kind, Operation, Phase, StepKind, StepPhase};
-use crate::mask::{Mask, bit, nodes};
+use crate::mask::{Mask, bit, is_subset, nodes};
 use crate::setup::{Mutant, Setup};
 
-/// The operation, if it is running and its cursor is at `step`. All commands below compare and set in this way.
-pub(super) fn at_step(
+/// A copy of the operation, if it is running and its cursor is still at `step`.
+pub(super) fn operation_at_step(
     setup: &Setup,
     cluster: &Cluster,
     id: usize,
     step: usize,
 ) -> Result<Operation, Rejected> {
     let operation = cluster.operations.get(id).ok_or(Rejected)?;
-    let moved = operation.cursor != step && !setup.is(Mutant::GuardOnlyAtPropose);
-    guard(!operation.phase.has_ended() && !moved && step < operation.steps.len())?;
+    guard(!operation.phase.has_ended())?;
+    guard(operation.cursor == step || setup.has_mutant(Mutant::GuardOnlyAtPropose))?;
+    guard(step < operation.steps.len())?;
     Ok(operation.clone())
 }
 
-fn in_order(setup: &Setup, operation: &Operation, step: usize) -> Applied {
-    if setup.is(Mutant::GuardOnlyAtPropose) {
+/// Requires that all earlier steps are over (I7), and that a removal has passed their barriers.
+fn ensure_in_order(setup: &Setup, operation: &Operation, step: usize) -> ApplyResult {
+    if setup.has_mutant(Mutant::GuardOnlyAtPropose) {
         return Ok(());
     }
-    let before = &operation.steps[..step];
-    guard(before.iter().all(crate::cluster::Step::is_over))?;
-    let ended_well = |kind: StepKind| {
-        let last = before.iter().rev().find(|s| s.kind == kind);
+    let earlier_steps = &operation.steps[..step];
+    guard(earlier_steps.iter().all(crate::cluster::Step::is_over))?;
+    let has_succeeded = |kind: StepKind| {
+        let last = earlier_steps.iter().rev().find(|s| s.kind == kind);
         last.is_some_and(|s| s.phase == StepPhase::Done)
     };
     guard(match operation.steps[step].kind {
-        StepKind::Disable => ended_well(StepKind::Detach),
-        StepKind::Purge => ended_well(StepKind::Detach) && ended_well(StepKind::Disable),
+        StepKind::Disable => has_succeeded(StepKind::Detach),
+        StepKind::Purge => has_succeeded(StepKind::Detach) && has_succeeded(StepKind::Disable),
         _ => true,
     })
 }
 
+/// Gives each of the nodes a grant to perform the step.
 pub(super) fn dispatch(
     setup: &Setup,
     cluster: &mut Cluster,
     id: usize,
     step: usize,
-    who: Mask,
-) -> Applied {
-    let mut operation = at_step(setup, cluster, id, step)?;
-    guard(who & !operation.steps[step].open() == 0)?;
-    in_order(setup, &operation, step)?;
+    targets: Mask,
+) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, step)?;
+    guard(is_subset(targets, operation.steps[step].unsettled()))?;
+    ensure_in_order(setup, &operation, step)?;
     cluster.generation += 1;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
-    nodes(who).for_each(|n| current.grants[n] = cluster.generation);
+    nodes(targets).for_each(|n| current.grants[n] = cluster.generation);
     cluster.operations[id] = operation;
     Ok(())
 }
 
+/// Records the verdicts on dispatched nodes.
 pub(super) fn settle(
     setup: &Setup,
     cluster: &mut Cluster,
     id: usize,
     step: usize,
-    (verified, failed): (Mask, Mask),
-) -> Applied {
-    let mut operation = at_step(setup, cluster, id, step)?;
+    verified: Mask,
+    failed: Mask,
+) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, step)?;
     let current = &mut operation.steps[step];
-    guard((verified | failed) & !(current.open() & current.granted()) == 0)?;
+    let acting = current.unsettled() & current.dispatched();
+    guard(is_subset(verified | failed, acting))?;
     current.verified |= verified;
     current.failed |= failed;
-    let all_dropped = current.kind == StepKind::Disable && current.open() == 0;
-    if let Some(applier) = operation.applier.as_mut().filter(|_| all_dropped)
-        && !setup.is(Mutant::FenceByArrival)
+    let all_dropped = current.kind == StepKind::Disable && current.unsettled() == 0;
+    if all_dropped
+        && let Some(applier) = &mut operation.applier
+        && !setup.has_mutant(Mutant::FenceByArrival)
     {
         // A scan that began before this verdict proves nothing about the time after it. The new grant asks for another
         // scan.
@@ -78,11 +86,12 @@ pub(super) fn settle(
     Ok(())
 }
 
-pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usize) -> Applied {
-    let mut operation = at_step(setup, cluster, id, from)?;
+/// Passes the barrier of step `from`, and moves the cursor to the next step.
+pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usize) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, from)?;
     let step = &operation.steps[from];
-    guard(step.open() == 0 && step.failed == 0)?;
-    in_order(setup, &operation, from)?;
+    guard(step.unsettled() == 0 && step.failed == 0)?;
+    ensure_in_order(setup, &operation, from)?;
     operation.steps[from].phase = StepPhase::Done;
     operation.cursor = from + 1;
     cluster.generation += 1;
@@ -93,19 +102,21 @@ pub(super) fn advance(setup: &Setup, cluster: &mut Cluster, id: usize, from: usi
     Ok(())
 }
 
+/// Makes `node` the applier, unless the applier's grant has changed since the proposal.
 pub(super) fn assign(
     setup: &Setup,
     cluster: &mut Cluster,
     id: usize,
     node: usize,
-    former: u8,
-) -> Applied {
+    former_grant: u8,
+) -> ApplyResult {
     let operation = cluster.operations.get(id).ok_or(Rejected)?;
-    guard(
-        operation.kind == Kind::Remove && !operation.phase.has_ended() && cluster.is_admin(node),
-    )?;
-    let present = operation.applier.map_or(0, |a| a.grant);
-    guard(present == former || setup.is(Mutant::AssignUnchecked))?;
+    guard(operation.kind == Kind::Remove)?;
+    guard(!operation.phase.has_ended())?;
+    guard(cluster.is_admin(node))?;
+    let current_grant = operation.applier.map_or(0, |a| a.grant);
+    guard(current_grant == former_grant || setup.has_mutant(Mutant::AssignUnchecked))?;
+
     cluster.generation += 1;
     let operation = &mut cluster.operations[id];
     operation.applier = Some(Applier {
@@ -122,14 +133,15 @@ pub(super) fn assign(
     Ok(())
 }
 
+/// Records entities that a scan found, which allows the applier to delete them.
 pub(super) fn record(
     setup: &Setup,
     cluster: &mut Cluster,
     id: usize,
     step: usize,
     found: Mask,
-) -> Applied {
-    let mut operation = at_step(setup, cluster, id, step)?;
+) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, step)?;
     guard(operation.steps[step].kind == StepKind::Detach && operation.phase == Phase::Progressing)?;
     let applier = operation.applier.as_mut().ok_or(Rejected)?;
     cluster.generation += 1;

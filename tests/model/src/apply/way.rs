@@ -1,13 +1,15 @@
-//! Reroutes, aborts, and the end of an operation.
+//! Applies the commands that change the course of an operation in the model, or end it.
+//!
+//! A reroute or an abort never rewinds the cursor. It skips the remaining steps and appends new ones.
 
-use super::progress::at_step;
-use super::{Applied, Rejected, guard};
+use super::progress::operation_at_step;
+use super::{ApplyResult, Rejected, guard};
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind, StepPhase};
-use crate::mask::{Mask, nodes};
+use crate::mask::{Mask, is_subset, nodes};
 use crate::setup::{Mutant, Setup};
 
 /// Stops at step `from` and continues with `steps`.
-fn turn(operation: &mut Operation, from: usize, steps: &[Step]) {
+fn replace_remaining_steps(operation: &mut Operation, from: usize, steps: &[Step]) {
     operation.steps[from].phase = StepPhase::Failed;
     operation.steps[from + 1..]
         .iter_mut()
@@ -17,47 +19,55 @@ fn turn(operation: &mut Operation, from: usize, steps: &[Step]) {
 }
 
 /// Whether the rollback includes every node that was dispatched, even if its proposer did not know that yet.
-fn is_valid_rollback(setup: &Setup, here: Mask, operation: &Operation, steps: &[Step]) -> bool {
-    let named = |kind| {
-        steps
-            .iter()
-            .filter(|s| s.kind == kind)
-            .fold(0, |all, s| all | s.members)
+fn is_valid_rollback(setup: &Setup, staying: Mask, operation: &Operation, steps: &[Step]) -> bool {
+    let is_undone = |changes: &[StepKind], undo: StepKind| {
+        is_subset(
+            operation.dispatched_in(changes) & staying,
+            members_of(steps, undo),
+        )
     };
-    let undone = |what: &[StepKind], by| operation.touched(what) & here & !named(by) == 0;
-    let all = match operation.kind {
+    let is_complete = match operation.kind {
         Kind::Install => {
-            undone(&[StepKind::Enable], StepKind::Restore)
-                && undone(&[StepKind::Stage, StepKind::Enable], StepKind::Unstage)
+            is_undone(&[StepKind::Enable], StepKind::Restore)
+                && is_undone(&[StepKind::Stage, StepKind::Enable], StepKind::Unstage)
         }
-        Kind::Remove => undone(&[StepKind::Disable], StepKind::Restore),
+        Kind::Remove => is_undone(&[StepKind::Disable], StepKind::Restore),
     };
-    all || setup.is(Mutant::RollbackUnchecked)
+    is_complete || setup.has_mutant(Mutant::RollbackUnchecked)
 }
 
+fn members_of(steps: &[Step], kind: StepKind) -> Mask {
+    steps
+        .iter()
+        .filter(|step| step.kind == kind)
+        .fold(0, |members, step| members | step.members)
+}
+
+/// Continues with other steps: a removal detaches again, or a failed install rolls back.
 pub(super) fn reroute(
     setup: &Setup,
     cluster: &mut Cluster,
     id: usize,
     from: usize,
-    back: bool,
+    is_rollback: bool,
     steps: &[Step],
-) -> Applied {
-    let mut operation = at_step(setup, cluster, id, from)?;
-    let here = cluster.staying();
+) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, from)?;
+    let staying = cluster.staying();
     guard(operation.phase == Phase::Progressing && !steps.is_empty())?;
-    match (operation.kind, back) {
-        (Kind::Remove, false) => guard(!operation.is_past_return())?,
-        (Kind::Install, true) => guard(is_valid_rollback(setup, here, &operation, steps))?,
+    match (operation.kind, is_rollback) {
+        (Kind::Remove, false) => guard(!operation.is_irreversible())?,
+        (Kind::Install, true) => guard(is_valid_rollback(setup, staying, &operation, steps))?,
         _ => return Err(Rejected),
     }
-    turn(&mut operation, from, steps);
-    if back {
+
+    replace_remaining_steps(&mut operation, from, steps);
+    if is_rollback {
         operation.phase = Phase::RollingBack;
     } else {
-        nodes(here).for_each(|node| super::include(setup, &mut operation, node));
+        nodes(staying).for_each(|node| super::add_to_open_steps(setup, &mut operation, node));
     }
-    super::leave_out(setup, here, &mut operation);
+    super::drop_departed_nodes(setup, staying, &mut operation);
     cluster.generation += 1;
     cluster.operations[id] = operation;
     Ok(())
@@ -70,10 +80,10 @@ pub(super) fn abort(
     id: usize,
     from: usize,
     steps: &[Step],
-) -> Applied {
-    let mut operation = at_step(setup, cluster, id, from)?;
+) -> ApplyResult {
+    let mut operation = operation_at_step(setup, cluster, id, from)?;
     guard(operation.phase == Phase::Progressing)?;
-    guard(!operation.is_past_return() || setup.is(Mutant::AbortAfterB2))?;
+    guard(!operation.is_irreversible() || setup.has_mutant(Mutant::AbortAfterUnloadBarrier))?;
     guard(is_valid_rollback(
         setup,
         cluster.staying(),
@@ -82,6 +92,7 @@ pub(super) fn abort(
     ))?;
     let nothing_done = operation.kind == Kind::Remove && operation.is_untouched();
     guard(nothing_done == steps.is_empty())?;
+
     cluster.generation += 1;
     operation.aborted = true;
     if nothing_done {
@@ -90,12 +101,12 @@ pub(super) fn abort(
             .for_each(|step| step.phase = StepPhase::Skipped);
         operation.cursor = operation.steps.len();
     } else {
-        turn(&mut operation, from, steps);
+        replace_remaining_steps(&mut operation, from, steps);
         operation.phase = Phase::RollingBack;
         if let Some(applier) = &mut operation.applier {
             applier.grant = cluster.generation;
         }
-        super::leave_out(setup, cluster.staying(), &mut operation);
+        super::drop_departed_nodes(setup, cluster.staying(), &mut operation);
     }
     cluster.operations[id] = operation;
     if nothing_done {
@@ -104,17 +115,17 @@ pub(super) fn abort(
     Ok(())
 }
 
-pub(super) fn finish(cluster: &mut Cluster, id: usize, phase: Phase) -> Applied {
+pub(super) fn finish(cluster: &mut Cluster, id: usize, phase: Phase) -> ApplyResult {
     let operation = cluster.operations.get(id).ok_or(Rejected)?;
     guard(!operation.phase.has_ended() && operation.cursor == operation.steps.len())?;
-    guard(phase == outcome(operation))?;
+    guard(phase == final_phase(operation))?;
     cluster.generation += 1;
     end(cluster, id, phase);
     Ok(())
 }
 
 /// The phase in which an operation ends once all its steps are over.
-pub fn outcome(operation: &Operation) -> Phase {
+pub fn final_phase(operation: &Operation) -> Phase {
     match (operation.phase, operation.kind, operation.aborted) {
         (Phase::RollingBack, Kind::Remove, _) => Phase::Compensated,
         (Phase::RollingBack, Kind::Install, true) => Phase::Aborted,
@@ -131,7 +142,7 @@ fn end(cluster: &mut Cluster, id: usize, phase: Phase) {
     if phase == Phase::Succeeded {
         cluster.installed = operation.kind == Kind::Install;
     }
-    cluster.rest = cluster.generation;
+    cluster.idle_grant = cluster.generation;
     if cluster.lock == Some(id) {
         cluster.lock = None;
     }

@@ -1,41 +1,62 @@
-//! The replicated state of the model of ephemeral nodes, and the decisions on it: `apply`, `node_spec`, `plan` and `arrival`.
+//! The leader in the model of ephemeral nodes: its replicated state, and its versions of the
+//! product's `apply`, `node_spec`, `plan` and `arrival`.
+//!
+//! Different pods may use one node name over time. Each *arrival* under a name gets a number, so
+//! that a late decision about a former pod cannot affect its successor. A node that the leader does
+//! not hear is first excused as *silent*, and then forgotten. A *leftover* is a plugin that a node
+//! may have although its group does not.
 
 use super::{Mutant, Setup};
 use crate::cluster::Kind;
-use crate::mask::{Mask, NODES, bit, has, lowest, nodes};
+use crate::mask::{Mask, NODES, bit, has, lowest, nodes, nodes_where};
 
-/// One start of one installation. Under each name, later ones are greater.
+/// An operation changes one node in its first wave, and all others in its second.
+pub const WAVES: usize = 2;
+
+/// Identifies a run of an agent: which pod, and which start of its container. Later runs under a
+/// name compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Start {
     pub installation: u8,
     pub boot: u8,
 }
 
+/// Identifies the spec that a report answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Grant {
+    arrival: u8,
+    /// The operation that has dispatched the node since its arrival, or [`NO_OPERATION`].
+    operation: u8,
+}
+
+const NO_OPERATION: u8 = 0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// The arrival, and the operation that has dispatched the node since; 0 if none has.
-    pub grant: (u8, u8),
+    pub grant: Grant,
     /// `None` if the spec does not name the plugin, which then stays as it is.
-    pub wants: Option<bool>,
+    pub wants_plugin: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Report {
-    pub grant: (u8, u8),
+    pub grant: Grant,
     pub has_plugin: bool,
 }
 
+/// A registered node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
     pub start: Start,
-    /// Counts the arrivals under this name.
-    pub since: u8,
+    /// The number of the node's arrival under this name.
+    pub arrival: u8,
     pub silent: bool,
     pub leftover: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Wave {
+    /// Nodes without a verdict.
     pub open: Mask,
     pub verified: Mask,
 }
@@ -44,10 +65,12 @@ pub struct Wave {
 pub struct Operation {
     pub id: u8,
     pub kind: Kind,
-    pub waves: [Wave; 2],
+    pub waves: [Wave; WAVES],
+    /// The index of the current wave.
     pub cursor: usize,
-    /// Nodes that arrived after it began, and nodes that were dispatched since they arrived.
+    /// Nodes that arrived after the operation began.
     pub arrived: Mask,
+    /// Nodes that were dispatched since they arrived.
     pub dispatched: Mask,
 }
 
@@ -57,23 +80,26 @@ pub struct Cluster {
     pub installed: bool,
     pub operation: Option<Operation>,
     /// The silent nodes that the last operation has named.
-    pub named: Mask,
-    /// Both stand for the log index.
+    pub missed_nodes: Mask,
+    /// The arrivals under each name, and the operations so far. The product uses log indices.
     arrivals: [u8; NODES],
     operations: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command {
+    /// A new or returning node joins.
     Arrive {
         node: usize,
         start: Start,
         has_plugin: bool,
     },
+    /// The agent of a known node connects again.
     Register {
         node: usize,
         start: Start,
     },
+    /// Marks a node as silent, so that operations do not wait for it.
     Excuse {
         node: usize,
         start: Start,
@@ -82,9 +108,10 @@ pub enum Command {
         node: usize,
         start: Start,
     },
+    /// The node has reported that its leftover is gone.
     ForgetLeftover {
         node: usize,
-        since: u8,
+        arrival: u8,
     },
     Begin(Kind),
     Dispatch {
@@ -92,11 +119,12 @@ pub enum Command {
         wave: usize,
         node: usize,
     },
+    /// Records that a node has completed its wave.
     Settle {
         id: u8,
         wave: usize,
         node: usize,
-        since: u8,
+        arrival: u8,
     },
     Advance {
         id: u8,
@@ -113,66 +141,88 @@ impl Cluster {
             records: [None; NODES],
             installed,
             operation: None,
-            named: 0,
+            missed_nodes: 0,
             arrivals: [0; NODES],
             operations: 0,
         }
     }
 
-    fn those(&self, silent: bool) -> Mask {
-        (0..NODES)
-            .filter(|n| self.records[*n].is_some_and(|record| record.silent == silent))
-            .map(bit)
-            .sum()
-    }
-
+    /// Registered nodes that are not silent.
     pub fn present(&self) -> Mask {
-        self.those(false)
+        nodes_where(|node| self.records[node].is_some_and(|record| !record.silent))
     }
 
     pub fn silent(&self) -> Mask {
-        self.those(true)
+        nodes_where(|node| self.records[node].is_some_and(|record| record.silent))
+    }
+
+    fn has_leftover(&self, node: usize) -> bool {
+        self.records[node].is_some_and(|record| record.leftover)
+    }
+
+    fn running_removal(&self) -> Option<Operation> {
+        self.operation
+            .filter(|operation| operation.kind == Kind::Remove)
+    }
+
+    fn grant(&self, node: usize, operation: u8) -> Grant {
+        Grant {
+            arrival: self.arrivals[node],
+            operation,
+        }
     }
 
     pub fn spec(&self, node: usize) -> Spec {
-        let since = self.arrivals[node];
-        if let Some(operation) = self.operation.filter(|o| has(o.dispatched, node)) {
+        if let Some(operation) = self.operation
+            && has(operation.dispatched, node)
+        {
             return Spec {
-                grant: (since, operation.id),
-                wants: Some(operation.kind == Kind::Install),
+                grant: self.grant(node, operation.id),
+                wants_plugin: Some(operation.kind == Kind::Install),
             };
         }
-        let comes_late = self
-            .operation
-            .is_some_and(|o| o.kind == Kind::Remove && has(o.arrived, node));
-        let leftover = self.records[node]
-            .filter(|record| record.leftover)
-            .map(|_| false);
+
+        let arrived_during_removal = self
+            .running_removal()
+            .is_some_and(|removal| has(removal.arrived, node));
+        let wants_plugin = if self.installed && !arrived_during_removal {
+            Some(true)
+        } else if self.has_leftover(node) {
+            Some(false)
+        } else {
+            None
+        };
         Spec {
-            grant: (since, 0),
-            wants: (self.installed && !comes_late).then_some(true).or(leftover),
+            grant: self.grant(node, NO_OPERATION),
+            wants_plugin,
         }
     }
 
     /// Whether nothing would remove the plugin from the node, although the group does not want it there.
-    fn would_stray(&self, node: usize) -> bool {
-        let names = |o: Operation| {
-            o.waves[o.cursor..]
+    fn would_keep_unwanted(&self, node: usize) -> bool {
+        let is_in_removal = self.running_removal().is_some_and(|removal| {
+            removal.waves[removal.cursor..]
                 .iter()
                 .any(|wave| has(wave.open | wave.verified, node))
-        };
-        self.spec(node).wants.is_none()
-            && !self
-                .operation
-                .is_some_and(|o| o.kind == Kind::Remove && names(o))
+        });
+        self.spec(node).wants_plugin.is_none() && !is_in_removal
     }
 
     /// The command for an agent that connects.
-    pub fn arrival(&self, setup: &Setup, node: usize, start: Start, has_plugin: bool) -> Command {
-        let is_known = self.records[node]
-            .is_some_and(|r| r.start.installation == start.installation && !r.silent);
-        let strays = has_plugin && self.would_stray(node) && !setup.is(Mutant::KnownKeepsRemoved);
-        if is_known && !strays {
+    pub fn command_for_hello(
+        &self,
+        setup: &Setup,
+        node: usize,
+        start: Start,
+        has_plugin: bool,
+    ) -> Command {
+        let is_known = self.records[node].is_some_and(|record| {
+            record.start.installation == start.installation && !record.silent
+        });
+        let has_unwanted_plugin = has_plugin
+            && self.would_keep_unwanted(node)
+            && !setup.has_mutant(Mutant::KnownKeepsRemoved);
+        if is_known && !has_unwanted_plugin {
             Command::Register { node, start }
         } else {
             Command::Arrive {
@@ -184,7 +234,7 @@ impl Cluster {
     }
 
     /// The next command about a node that the leader does not hear.
-    pub fn expire(&self, node: usize) -> Option<Command> {
+    pub fn command_for_silence(&self, node: usize) -> Option<Command> {
         let Record { start, silent, .. } = self.records[node]?;
         Some(if silent {
             Command::Forget { node, start }
@@ -193,55 +243,55 @@ impl Cluster {
         })
     }
 
+    /// The commands that the leader can propose now.
     pub fn plan(&self, setup: &Setup, reports: &[Option<Report>; NODES]) -> Vec<Command> {
-        let answers = |node: usize, grant: u8, has_plugin: bool| {
-            reports[node]
-                == Some(Report {
-                    grant: (self.arrivals[node], grant),
-                    has_plugin,
-                })
-        };
-        let is_rid = |node: &usize| {
-            self.records[*node].is_some_and(|r| r.leftover) && answers(*node, 0, false)
-        };
-        let rid = (0..NODES)
-            .filter(is_rid)
-            .map(|node| Command::ForgetLeftover {
-                node,
-                since: self.arrivals[node],
-            });
+        let mut commands = Vec::new();
+        for (node, report) in reports.iter().enumerate() {
+            let clean_report = Report {
+                grant: self.grant(node, NO_OPERATION),
+                has_plugin: false,
+            };
+            if self.has_leftover(node) && *report == Some(clean_report) {
+                commands.push(Command::ForgetLeftover {
+                    node,
+                    arrival: self.arrivals[node],
+                });
+            }
+        }
+        commands.extend(self.plan_operation(setup, reports));
+        commands
+    }
 
-        let next = self.operation.and_then(
-            |Operation {
-                 id,
-                 kind,
-                 waves,
-                 cursor: wave,
-                 dispatched,
-                 ..
-             }| {
-                let Some(Wave { open, .. }) = waves.get(wave).copied() else {
-                    return Some(Command::Finish { id });
-                };
-                if let Some(node) =
-                    nodes(open & dispatched).find(|node| answers(*node, id, kind == Kind::Install))
-                {
-                    return Some(Command::Settle {
-                        id,
-                        wave,
-                        node,
-                        since: self.arrivals[node],
-                    });
-                }
-                let passes = (open == 0 && !self.lacks_nodes(setup))
-                    .then_some(Command::Advance { id, wave });
-                nodes(open & !dispatched)
-                    .next()
-                    .map(|node| Command::Dispatch { id, wave, node })
-                    .or(passes)
-            },
-        );
-        rid.chain(next).collect()
+    /// The next command for the running operation: a verdict, a dispatch, the next wave, or its end.
+    fn plan_operation(&self, setup: &Setup, reports: &[Option<Report>; NODES]) -> Option<Command> {
+        let operation = self.operation?;
+        let id = operation.id;
+        let wave = operation.cursor;
+        let Some(&Wave { open, .. }) = operation.waves.get(wave) else {
+            return Some(Command::Finish { id });
+        };
+
+        for node in nodes(open & operation.dispatched) {
+            let proof = Report {
+                grant: self.grant(node, id),
+                has_plugin: operation.kind == Kind::Install,
+            };
+            if reports[node] == Some(proof) {
+                return Some(Command::Settle {
+                    id,
+                    wave,
+                    node,
+                    arrival: self.arrivals[node],
+                });
+            }
+        }
+        if let Some(node) = nodes(open & !operation.dispatched).next() {
+            return Some(Command::Dispatch { id, wave, node });
+        }
+        if open == 0 && !self.lacks_proof(setup) {
+            return Some(Command::Advance { id, wave });
+        }
+        None
     }
 
     /// Applies a committed command; `None` if it is rejected.
@@ -264,10 +314,10 @@ impl Cluster {
                 self.depart(setup, node, start)?;
                 self.records[node] = None;
             }
-            Command::ForgetLeftover { node, since } => {
-                let is_meant =
-                    |r: &&mut Record| r.since == since || setup.is(Mutant::FormerLeftoverCounts);
-                self.records[node].as_mut().filter(is_meant)?.leftover = false;
+            Command::ForgetLeftover { node, arrival } => {
+                let record = self.records[node].as_mut()?;
+                guard(record.arrival == arrival || setup.has_mutant(Mutant::FormerLeftoverCounts))?;
+                record.leftover = false;
             }
             Command::Begin(kind) => {
                 let all = self.present();
@@ -282,32 +332,33 @@ impl Cluster {
                     arrived: 0,
                     dispatched: 0,
                 });
-                (self.operations, self.named) = (id, 0);
+                self.operations = id;
+                self.missed_nodes = 0;
             }
             Command::Dispatch { id, wave, node } => {
-                self.at(id, wave)
-                    .filter(|o| has(o.waves[wave].open, node))?
-                    .dispatched |= bit(node);
+                let operation = self.operation_at(id, wave)?;
+                guard(has(operation.waves[wave].open, node))?;
+                operation.dispatched |= bit(node);
             }
             Command::Settle {
                 id,
                 wave,
                 node,
-                since,
+                arrival,
             } => {
-                let is_meant =
-                    self.arrivals[node] == since || setup.is(Mutant::FormerVerdictCounts);
-                let operation = self
-                    .at(id, wave)
-                    .filter(|o| is_meant && has(o.waves[wave].open & o.dispatched, node))?;
+                guard(
+                    self.arrivals[node] == arrival || setup.has_mutant(Mutant::FormerVerdictCounts),
+                )?;
+                let operation = self.operation_at(id, wave)?;
+                guard(has(operation.waves[wave].open & operation.dispatched, node))?;
                 operation.waves[wave].open &= !bit(node);
                 operation.waves[wave].verified |= bit(node);
             }
             Command::Advance { id, wave } => {
-                let lacks_nodes = self.lacks_nodes(setup);
-                self.at(id, wave)
-                    .filter(|o| o.waves[wave].open == 0 && !lacks_nodes)?
-                    .cursor += 1;
+                guard(!self.lacks_proof(setup))?;
+                let operation = self.operation_at(id, wave)?;
+                guard(operation.waves[wave].open == 0)?;
+                operation.cursor += 1;
             }
             Command::Finish { id } => self.finish(setup, id)?,
         }
@@ -315,7 +366,8 @@ impl Cluster {
         Some(())
     }
 
-    fn at(&mut self, id: u8, wave: usize) -> Option<&mut Operation> {
+    /// The operation, if it is still running and at this wave.
+    fn operation_at(&mut self, id: u8, wave: usize) -> Option<&mut Operation> {
         self.operation
             .as_mut()
             .filter(|operation| operation.id == id && operation.cursor == wave)
@@ -326,7 +378,7 @@ impl Cluster {
         self.arrivals[node] += 1;
         let record = Record {
             start,
-            since: self.arrivals[node],
+            arrival: self.arrivals[node],
             silent: false,
             leftover: false,
         };
@@ -339,81 +391,90 @@ impl Cluster {
             operation.waves[..operation.cursor]
                 .iter_mut()
                 .for_each(|wave| wave.verified &= !bit(node));
-            if operation.cursor < 2 && !setup.is(Mutant::ArrivalSkipsOperation) {
+            if operation.cursor < WAVES && !setup.has_mutant(Mutant::ArrivalSkipsOperation) {
                 operation.waves[1].open |= bit(node);
             }
         }
-        let leftover =
-            has_plugin && self.would_stray(node) && !setup.is(Mutant::ReturnerKeepsRemoved);
+        let leftover = has_plugin
+            && self.would_keep_unwanted(node)
+            && !setup.has_mutant(Mutant::ReturnerKeepsRemoved);
         self.records[node] = Some(Record { leftover, ..record });
     }
 
     /// Takes the node out of the operation, unless its agent has started again or was replaced.
     fn depart(&mut self, setup: &Setup, node: usize, start: Start) -> Option<Record> {
-        let is_same =
-            |r: &Record| r.start.installation == start.installation && r.start.boot <= start.boot;
-        let record =
-            self.records[node].filter(|r| is_same(r) || setup.is(Mutant::StaleGoodbyeCounts))?;
+        let record = self.records[node]?;
+        let is_same_run =
+            record.start.installation == start.installation && record.start.boot <= start.boot;
+        guard(is_same_run || setup.has_mutant(Mutant::StaleGoodbyeCounts))?;
         self.leave_waves(setup, node);
         Some(record)
     }
 
     fn leave_waves(&mut self, setup: &Setup, node: usize) {
-        let Some(operation) = self
-            .operation
-            .as_mut()
-            .filter(|_| !setup.is(Mutant::GoneNodeStays))
-        else {
+        if setup.has_mutant(Mutant::GoneNodeStays) {
+            return;
+        }
+        let Some(operation) = &mut self.operation else {
             return;
         };
         for wave in &mut operation.waves[operation.cursor..] {
-            *wave = Wave {
-                open: wave.open & !bit(node),
-                verified: wave.verified & !bit(node),
-            };
+            wave.open &= !bit(node);
+            wave.verified &= !bit(node);
         }
     }
 
+    /// Whether the current wave of an install has lost all its nodes.
     fn has_empty_wave(&self, setup: &Setup) -> bool {
-        let is_empty = |o: Operation| {
-            o.kind == Kind::Install && o.waves.get(o.cursor) == Some(&Wave::default())
+        let is_empty = |operation: Operation| {
+            operation.kind == Kind::Install
+                && operation.waves.get(operation.cursor) == Some(&Wave::default())
         };
-        self.operation.is_some_and(is_empty) && !setup.is(Mutant::EmptyWavePasses)
+        self.operation.is_some_and(is_empty) && !setup.has_mutant(Mutant::EmptyWavePasses)
     }
 
     /// Nodes that were verified in the operation since they arrived.
     fn verified(&self) -> Mask {
-        self.operation
-            .map_or(0, |o| o.waves[0].verified | o.waves[1].verified)
+        self.operation.map_or(0, |operation| {
+            operation.waves[0].verified | operation.waves[1].verified
+        })
     }
 
-    fn lacks_nodes(&self, setup: &Setup) -> bool {
+    /// Whether an install must wait, because no node that is present has proved the release.
+    fn lacks_proof(&self, setup: &Setup) -> bool {
         self.has_empty_wave(setup) && self.verified() & self.present() == 0
     }
 
+    /// Moves a node into the first wave if that has become empty.
     fn refill(&mut self, setup: &Setup) {
-        let refills = self.has_empty_wave(setup) && !setup.is(Mutant::NoRefill);
-        if let Some(Operation {
-            waves: [first, last],
-            cursor: 0,
-            ..
-        }) = self.operation.as_mut().filter(|_| refills)
+        if !self.has_empty_wave(setup) || setup.has_mutant(Mutant::NoRefill) {
+            return;
+        }
+        if let Some(operation) = &mut self.operation
+            && operation.cursor == 0
         {
+            let [first, last] = &mut operation.waves;
             first.open = lowest(last.open);
             last.open &= !first.open;
         }
     }
 
     fn finish(&mut self, setup: &Setup, id: u8) -> Option<()> {
-        let kind = self.at(id, 2)?.kind;
-        if !setup.is(Mutant::SilentNodeUnnamed) {
-            self.named = self.silent() & !self.verified();
+        let kind = self.operation_at(id, WAVES)?.kind;
+        if !setup.has_mutant(Mutant::SilentNodeUnnamed) {
+            self.missed_nodes = self.silent() & !self.verified();
         }
-        (self.installed, self.operation) = (kind == Kind::Install, None);
+        self.installed = kind == Kind::Install;
+        self.operation = None;
         // An install supersedes leftovers. A removal leaves them on silent nodes.
         for record in self.records.iter_mut().flatten() {
             record.leftover = kind == Kind::Remove && (record.leftover || record.silent);
         }
         Some(())
     }
+}
+
+/// Rejects a command unless the condition holds.
+fn guard(holds: bool) -> Option<()> {
+    holds.then_some(())
 }

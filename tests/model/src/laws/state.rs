@@ -1,7 +1,13 @@
-//! Invariants that are checked after each step of an agent, and in every state.
+//! Checks the model's invariants after each step of an agent, at each verdict, and in every state.
+//!
+//! - I1: files stay while anything may need them.
+//! - I2: a removal keeps its order: entities, nodes with an Admin API, other nodes, files.
+//! - I3: kong.conf lists the plugin only if its files are there.
+//! - I6: at most one operation runs, and it has the lock.
+//! - I15: stale reports prove nothing.
 
-use super::{Law, Seen, detached_once, latest};
-use crate::agent::Fact;
+use super::{History, Invariant, has_detached_once, latest_operation};
+use crate::agent::Effect;
 use crate::cluster::{Cluster, Kind, Operation, Phase};
 use crate::command::Command;
 use crate::mask::{has, nodes};
@@ -10,37 +16,48 @@ use crate::setup::Setup;
 use crate::spec::node_spec;
 use crate::world::World;
 
-/// Checks a step of the agent of `node`. `proven` is what was verified before the step.
-pub fn did(setup: &Setup, world: &mut World, node: usize, fact: Fact, proven: bool) {
+/// Checks a step of the agent of `node`. `was_proven` is what was verified before the step.
+pub fn check_agent_step(
+    setup: &Setup,
+    world: &mut World,
+    node: usize,
+    effect: Effect,
+    was_proven: bool,
+) {
     let cluster = world.cluster.clone();
     if !has(cluster.staying(), node) {
         // A leaving node deletes its own files, and will not need them again.
-        world.seen.hold(
-            Law::I1,
-            fact != Fact::Deleted || !world.machines[node].kong.needs_files(),
+        world.history.require(
+            Invariant::I1,
+            effect != Effect::Deleted || !world.machines[node].kong.needs_files(),
         );
         return;
     }
-    let mut seen = world.seen;
-    match (fact, latest(&cluster)) {
-        (Fact::Unlisted { by_rollback }, Some(operation)) => {
-            let never_proven = by_rollback && !proven;
-            seen.hold(
-                Law::I2,
-                never_proven || may_leave(setup, world, &cluster, operation, node),
+    let mut history = world.history;
+    match (effect, latest_operation(&cluster)) {
+        (Effect::Unlisted { by_rollback }, Some(operation)) => {
+            let never_proven = by_rollback && !was_proven;
+            history.require(
+                Invariant::I2,
+                never_proven || may_unlist(setup, world, &cluster, operation, node),
             );
         }
-        (Fact::Deleted, Some(operation)) => {
-            seen.hold(Law::I1, may_go(world, &cluster, operation, node));
+        (Effect::Deleted, Some(operation)) => {
+            history.require(
+                Invariant::I1,
+                may_delete_files(world, &cluster, operation, node),
+            );
         }
-        (Fact::Nothing, _) => {}
-        (Fact::Unlisted { .. }, None) => seen.hold(Law::I2, false),
-        (Fact::Deleted, None) => seen.hold(Law::I1, false),
+        (Effect::Nothing, _) => {}
+        // Without an operation, nothing may be removed.
+        (Effect::Unlisted { .. }, None) => history.require(Invariant::I2, false),
+        (Effect::Deleted, None) => history.require(Invariant::I1, false),
     }
-    world.seen = seen;
+    world.history = history;
 }
 
-fn may_leave(
+/// Whether the node may take the plugin out of its kong.conf now.
+fn may_unlist(
     setup: &Setup,
     world: &World,
     cluster: &Cluster,
@@ -55,54 +72,72 @@ fn may_leave(
     }
     // A node that joined later begins at the operation's current step.
     let admins = setup.admins & setup.members & cluster.staying();
-    let takes = nodes(admins).any(|n| world.machines[n].kong.loaded);
-    detached_once(operation) && (has(setup.admins, node) || !takes)
+    let admin_accepts_entities = nodes(admins).any(|n| world.machines[n].kong.loaded);
+    has_detached_once(operation) && (has(setup.admins, node) || !admin_accepts_entities)
 }
 
-fn may_go(world: &World, cluster: &Cluster, operation: &Operation, node: usize) -> bool {
+/// Whether the node may delete the plugin's files now.
+fn may_delete_files(world: &World, cluster: &Cluster, operation: &Operation, node: usize) -> bool {
     if world.machines[node].kong.needs_files() {
         return false;
     }
     if operation.kind == Kind::Install {
         return operation.phase != Phase::Succeeded;
     }
-    let others = nodes(cluster.staying()).filter(|n| *n != node);
-    operation.is_past_return() && others.into_iter().all(|n| !world.machines[n].kong.runs())
+    let mut others = nodes(cluster.staying()).filter(|n| *n != node);
+    operation.is_irreversible() && others.all(|n| !world.machines[n].kong.runs_plugin())
 }
 
 /// Checks that a proposal's verdicts are based on reports of each agent's registered start.
-pub fn evidence(seen: &mut Seen, command: &Command, cluster: &Cluster, inventory: &Inventory) {
+pub fn check_verdicts(
+    history: &mut History,
+    command: &Command,
+    cluster: &Cluster,
+    inventory: &Inventory,
+) {
     if let Command::Settle { verified, .. } = command {
-        let sound = |n: usize| {
-            inventory.reports[n].is_some_and(|r| r.boot == cluster.boots[n])
-                && cluster.boots[n] != 0
-        };
-        seen.hold(Law::I15, nodes(*verified).all(sound));
+        for node in nodes(*verified) {
+            let reported_boot = inventory.reports[node].map(|report| report.boot);
+            history.require(Invariant::I15, cluster.is_registered(node));
+            history.require(Invariant::I15, reported_boot == Some(cluster.boots[node]));
+        }
     }
 }
 
 /// Checks the present state.
-pub fn observe(setup: &Setup, world: &mut World) {
+pub fn check_state(setup: &Setup, world: &mut World) {
     let cluster = world.cluster.clone();
-    let mut seen = world.seen;
+    let mut history = world.history;
     for machine in &world.machines {
-        seen.hold(Law::I1, machine.files || !machine.kong.needs_files());
-        seen.hold(Law::I3, machine.files || !machine.kong.conf);
+        history.require(
+            Invariant::I1,
+            machine.has_files || !machine.kong.needs_files(),
+        );
+        history.require(Invariant::I3, machine.has_files || !machine.kong.in_conf);
     }
-    let live = cluster
+
+    let running_count = cluster
         .operations
         .iter()
-        .filter(|o| !o.phase.has_ended())
+        .filter(|operation| !operation.phase.has_ended())
         .count();
-    seen.hold(
-        Law::I6,
-        live <= 1 && (live == 1) == cluster.live().is_some_and(|(_, o)| !o.phase.has_ended()),
-    );
-    if let Some((_, operation)) = cluster.live().filter(|(_, o)| o.kind == Kind::Remove) {
-        let attached = !detached_once(operation);
-        let enabled = |n| node_spec(setup, &cluster, n).enabled;
-        seen.hold(Law::I2, !attached || nodes(cluster.staying()).all(enabled));
-        seen.hold(Law::I2, !operation.is_past_return() || world.entities == 0);
+    let is_locked = cluster
+        .running_operation()
+        .is_some_and(|(_, operation)| !operation.phase.has_ended());
+    history.require(Invariant::I6, running_count == usize::from(is_locked));
+
+    if let Some((_, operation)) = cluster.running_operation()
+        && operation.kind == Kind::Remove
+    {
+        if !has_detached_once(operation) {
+            for node in nodes(cluster.staying()) {
+                history.require(Invariant::I2, node_spec(setup, &cluster, node).enabled);
+            }
+        }
+        history.require(
+            Invariant::I2,
+            !operation.is_irreversible() || world.entities == 0,
+        );
     }
-    world.seen = seen;
+    world.history = history;
 }

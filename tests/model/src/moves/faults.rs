@@ -1,111 +1,117 @@
-//! The next events that people, leaders and faults can cause.
+//! Lists the events that leaders, users and faults can cause next in the model. Each kind of fault
+//! can happen only while the scenario's budget for it lasts.
 
 use super::Action;
-use crate::agent::accepts;
+use crate::agent::accepts_entities;
 use crate::cluster::{Kind, Phase};
 use crate::command::Command;
-use crate::machine::Doing;
+use crate::machine::Activity;
 use crate::mask::{bit, has, lowest, nodes};
 use crate::runbook;
 use crate::setup::Setup;
 use crate::world::World;
 
-/// Proposals of leaders and requests of people.
-pub(super) fn decisions(setup: &Setup, world: &World, actions: &mut Vec<Action>) {
+/// Adds the proposals of leaders and the requests of users.
+pub(super) fn add_decisions(setup: &Setup, world: &World, actions: &mut Vec<Action>) {
     let budget = world.budget;
-    let may_be_late = |command: &Command| budget.late > 0 && !world.late.contains(command);
     if let Some(command) = world.plan(setup) {
-        if may_be_late(&command) {
-            actions.push(Action::Late(command.clone()));
-        }
-        actions.push(Action::Lead(command));
+        add_delayed(world, &command, actions);
+        actions.push(Action::Propose(command));
     }
     if budget.stale > 0
         && let Some(command) = world.stale_plan(setup)
     {
-        actions.push(Action::Stale(command));
+        actions.push(Action::CommitStale(command));
     }
-    actions.extend((0..world.late.len()).map(Action::Land));
-    if let Some(kind) = setup.asks.get(world.asked) {
+    actions.extend((0..world.delayed.len()).map(Action::CommitDelayed));
+
+    if let Some(kind) = setup.requests.get(world.requests_made) {
         let steps = runbook::expand(setup, &world.cluster, *kind);
         let command = Command::Start { kind: *kind, steps };
-        let fits =
+        let can_start =
             world.cluster.lock.is_none() && world.cluster.installed == (*kind == Kind::Remove);
-        if fits {
-            if may_be_late(&command) {
-                actions.push(Action::Late(command.clone()));
-            }
-            actions.push(Action::Ask(command));
+        if can_start {
+            add_delayed(world, &command, actions);
+            actions.push(Action::Request(command));
         }
     }
     if budget.aborts > 0
-        && let Some(command) = abort(world)
+        && let Some(command) = abort_command(world)
     {
-        if may_be_late(&command) {
-            actions.push(Action::Late(command.clone()));
-        }
-        actions.push(Action::Ask(command));
+        add_delayed(world, &command, actions);
+        actions.push(Action::Request(command));
     }
     if budget.depositions > 0 && world.cluster.lock.is_some() {
         actions.push(Action::Depose);
     }
 }
 
-fn abort(world: &World) -> Option<Command> {
-    let (operation, live) = world.cluster.live()?;
-    let possible = live.phase == Phase::Progressing && live.current().is_some();
-    possible.then(|| {
-        let steps = runbook::rollback(&world.cluster, live);
-        Command::Abort {
-            operation,
-            from: live.cursor,
-            steps,
-        }
+/// Adds the alternative that a command is not committed at once.
+fn add_delayed(world: &World, command: &Command, actions: &mut Vec<Action>) {
+    if world.budget.delayed > 0 && !world.delayed.contains(command) {
+        actions.push(Action::Delay(command.clone()));
+    }
+}
+
+/// The command that aborts the running operation, if that is still moving forward.
+fn abort_command(world: &World) -> Option<Command> {
+    let (id, operation) = world.cluster.running_operation()?;
+    if operation.phase != Phase::Progressing || operation.current_step().is_none() {
+        return None;
+    }
+    Some(Command::Abort {
+        operation: id,
+        from: operation.cursor,
+        steps: runbook::rollback(&world.cluster, operation),
     })
 }
 
-/// The faults that can happen to a node.
-pub(super) fn faults(world: &World, node: usize, actions: &mut Vec<Action>) {
+/// Adds the faults that can happen to a node.
+pub(super) fn add_faults(world: &World, node: usize, actions: &mut Vec<Action>) {
     let budget = world.budget;
     let cluster = &world.cluster;
     let machine = &world.machines[node];
-    let live = cluster.lock.is_some();
-    let registered = cluster.boots[node] != 0;
-    if budget.crashes > 0 && registered && live {
+    let in_operation = cluster.lock.is_some();
+    let is_registered = cluster.is_registered(node);
+
+    if budget.crashes > 0 && is_registered && in_operation {
         actions.push(Action::Crash(node));
     }
     // Nothing renews the lease of an applier that was replaced or has left.
-    let replaced = world.applier().is_none_or(|a| a.node != node);
-    if machine.lease && live && (replaced || !registered) {
-        actions.push(Action::Lapse(node));
+    let is_replaced = world.applier().is_none_or(|a| a.node != node);
+    if machine.has_lease && in_operation && (is_replaced || !is_registered) {
+        actions.push(Action::ExpireLease(node));
     }
-    if budget.silences > 0 && registered && machine.lease && live {
+    if budget.silences > 0 && is_registered && machine.has_lease && in_operation {
         actions.push(Action::Silence(node));
     }
-    if budget.unproven > 0
-        && let Doing::Reloading(wanted) = machine.doing
-        && machine.kong.coming.is_none()
+    if budget.failed_proofs > 0
+        && let Activity::Reloading(wanted) = machine.activity
+        && machine.kong.pending_reload.is_none()
         && machine.kong.loaded == wanted
     {
-        actions.push(Action::Unproven(node));
+        actions.push(Action::FailVerification(node));
     }
-    let here = cluster.registered() | cluster.gone;
-    if budget.joins > 0 && live && bit(node) == lowest(!here) {
+
+    // Nodes join in the order of their numbers.
+    let known_nodes = cluster.registered() | cluster.gone;
+    if budget.joins > 0 && in_operation && bit(node) == lowest(!known_nodes) {
         actions.push(Action::Join(node));
     }
+    // The last node with an Admin API stays, because a removal needs an applier.
     let admins = cluster.staying() & cluster.admins;
-    let last = nodes(admins).count() == 1 && has(admins, node);
-    if budget.decommissions > 0 && registered && live && !last {
+    let is_last_admin = nodes(admins).count() == 1 && has(admins, node);
+    if budget.decommissions > 0 && is_registered && in_operation && !is_last_admin {
         actions.push(Action::Decommission(node));
     }
-    if budget.leaves > 0 && registered && live && !last {
+    if budget.leaves > 0 && is_registered && in_operation && !is_last_admin {
         actions.push(Action::Leave(node));
     }
     // Users configure nothing through a leaving node.
     if budget.recreations > 0
         && has(cluster.staying(), node)
-        && live
-        && accepts(machine, cluster.admins, node)
+        && in_operation
+        && accepts_entities(machine, cluster.admins, node)
     {
         actions.push(Action::Recreate(node));
     }

@@ -1,34 +1,40 @@
-//! The effect of each event.
+//! Lists the ordinary events of a node, and applies each event of the model to the world.
 
 use std::sync::Arc;
 
 use super::Action;
-use crate::agent;
+use crate::agent::{self, SpecOutcome};
 use crate::cluster::{Kind, StepKind};
 use crate::command::Command;
-use crate::laws::{self, Law};
-use crate::machine::{Doing, HISTORY, Kong};
-use crate::mask::{bit, has};
+use crate::laws::{self, Invariant};
+use crate::machine::{Activity, Kong, MAX_SPECS_IN_FLIGHT};
+use crate::mask::{bit, has, is_subset};
 use crate::plan::Inventory;
 use crate::setup::{Mutant, Setup};
+use crate::spec::Spec;
 use crate::world::{Deposed, World};
 
-/// The next events that a node, its agent and its messages can cause.
-pub(super) fn steps(world: &World, node: usize, actions: &mut Vec<Action>) {
+/// Entities that users create get ids from here on. Lower ids belong to a scenario's first state.
+const FIRST_NEW_ENTITY: usize = 2;
+
+/// Adds the next events that a node, its agent and its messages can cause.
+pub(super) fn add_node_actions(world: &World, node: usize, actions: &mut Vec<Action>) {
     let machine = &world.machines[node];
-    if machine.kong.coming.is_some() {
-        actions.push(Action::Swap(node));
+    if machine.kong.pending_reload.is_some() {
+        actions.push(Action::SwapWorkers(node));
     }
-    if machine.kong.old {
+    if machine.kong.old_workers {
         actions.push(Action::Drain(node));
     }
-    if world.cluster.boots[node] == 0 && !has(world.cluster.gone, node) {
+    let has_joined = world.cluster.is_registered(node) || has(world.cluster.gone, node);
+    if !has_joined {
         return;
     }
-    if machine.doing == Doing::Idle {
-        let slots = (0..HISTORY).filter(|slot| machine.down[*slot].is_some());
-        actions.extend(slots.map(|slot| Action::Deliver { node, slot }));
-        if machine.up != Some(machine.report()) {
+    if machine.activity == Activity::Idle {
+        let slots =
+            (0..MAX_SPECS_IN_FLIGHT).filter(|slot| machine.specs_in_flight[*slot].is_some());
+        actions.extend(slots.map(|slot| Action::DeliverSpec { node, slot }));
+        if machine.report_in_flight != Some(machine.report()) {
             actions.push(Action::Report(node));
         }
     }
@@ -37,105 +43,89 @@ pub(super) fn steps(world: &World, node: usize, actions: &mut Vec<Action>) {
         actions.push(Action::BeginScan(node));
     }
     if machine.scan.is_some() {
-        actions.push(Action::Work(node));
+        actions.push(Action::ContinueScan(node));
     }
-    actions.extend([false, true].map(|before| Action::Hear { node, before }));
+    actions.extend([false, true].map(|from_former_boot| Action::DeliverReport {
+        node,
+        from_former_boot,
+    }));
 }
 
 /// Applies an event. Returns whether it was possible.
-pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
+pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
-        Action::Lead(command) => {
-            let cluster = world.cluster.clone();
-            let inventory = world.inventory.clone();
-            laws::evidence(&mut world.seen, &command, &cluster, &inventory);
-            return world.commit(setup, &command);
-        }
-        Action::Stale(command) => {
-            let Some(deposed) = world.deposed.clone() else {
-                return false;
-            };
-            laws::evidence(
-                &mut world.seen,
+        Action::Propose(command) => {
+            laws::check_verdicts(
+                &mut world.history,
                 &command,
-                &deposed.cluster,
-                &deposed.inventory,
+                &world.cluster,
+                &world.inventory,
             );
-            world.budget.stale -= 1;
-            if world.budget.stale == 0 {
-                world.deposed = None;
-            }
             return world.commit(setup, &command);
         }
-        Action::Late(command) => {
-            world.budget.late -= 1;
+        Action::CommitStale(command) => return commit_stale(setup, world, &command),
+        Action::Delay(command) => {
+            world.budget.delayed -= 1;
             match &command {
                 Command::Abort { .. } => world.budget.aborts -= 1,
                 Command::Start { .. } => {}
                 _ => {
-                    let cluster = world.cluster.clone();
-                    let inventory = world.inventory.clone();
-                    laws::evidence(&mut world.seen, &command, &cluster, &inventory);
+                    laws::check_verdicts(
+                        &mut world.history,
+                        &command,
+                        &world.cluster,
+                        &world.inventory,
+                    );
                 }
             }
-            world.late.push(command);
+            world.delayed.push(command);
         }
-        Action::Land(which) => {
-            let command = world.late.remove(which);
+        Action::CommitDelayed(index) => {
+            let command = world.delayed.remove(index);
             world.commit(setup, &command);
         }
-        Action::Ask(command) => {
+        Action::Request(command) => {
             match &command {
                 Command::Abort { .. } => world.budget.aborts -= 1,
-                _ => world.asked += 1,
+                _ => world.requests_made += 1,
             }
             return world.commit(setup, &command);
         }
         Action::Depose => {
             world.budget.depositions -= 1;
+            // The new leader starts without reports.
             let inventory = std::mem::replace(&mut world.inventory, Arc::new(Inventory::default()));
             world.deposed = Some(Arc::new(Deposed {
                 cluster: world.cluster.clone(),
                 inventory,
             }));
         }
-        Action::Deliver { node, slot } => {
+        Action::DeliverSpec { node, slot } => {
             let machine = &mut world.machines[node];
-            let Some(spec) = machine.down[slot] else {
+            let Some(spec) = machine.specs_in_flight[slot] else {
                 return false;
             };
-            let Some(law) = agent::follow(setup, machine, spec) else {
-                return false;
-            };
-            law.into_iter()
-                .for_each(|law: Law| world.seen.hold(law, false));
-        }
-        Action::Act(node) => {
-            let admin = has(world.cluster.admins, node);
-            let in_use = world.entities != 0;
-            let proven = world.machines[node].disk.proven;
-            let Some(fact) = agent::act(setup, &mut world.machines[node], admin, in_use) else {
-                return false;
-            };
-            laws::did(setup, world, node, fact, proven);
-            let machine = &mut world.machines[node];
-            if world.budget.crashes == 0
-                && matches!(machine.doing, Doing::Wrote(_) | Doing::RollbackWritten)
-            {
-                // Without crashes nothing can happen between these two steps, so take both at once.
-                agent::act(setup, machine, admin, in_use);
+            match agent::follow_spec(setup, machine, spec) {
+                SpecOutcome::Ignored => return false,
+                SpecOutcome::Followed => {}
+                SpecOutcome::Violates(invariant) => world.history.require(invariant, false),
             }
         }
+        Action::Act(node) => return step_agent(setup, world, node),
         Action::Report(node) => {
             let machine = &mut world.machines[node];
-            machine.up = Some(machine.report());
+            machine.report_in_flight = Some(machine.report());
         }
-        Action::Hear { node, before } => return world.hear(setup, node, before),
+        Action::DeliverReport {
+            node,
+            from_former_boot,
+        } => return world.deliver_report(setup, node, from_former_boot),
         Action::BeginScan(node) => {
             return agent::begin_scan(setup, &mut world.machines[node], world.entities);
         }
-        Action::Work(node) => {
-            let Some(deleted) = agent::work(setup, &mut world.machines[node], &mut world.entities)
+        Action::ContinueScan(node) => {
+            let Some(deleted) =
+                agent::continue_scan(setup, &mut world.machines[node], &mut world.entities)
             else {
                 return false;
             };
@@ -143,47 +133,98 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
                 .cluster
                 .operations
                 .iter()
-                .fold(0, |all, o| all | o.recorded);
-            world.seen.hold(Law::I9, deleted & !recorded == 0);
+                .fold(0, |all, operation| all | operation.recorded);
+            // I9: only recorded entities are deleted.
+            world
+                .history
+                .require(Invariant::I9, is_subset(deleted, recorded));
         }
-        other => return befall(setup, world, other),
+        other => return apply_environment_action(setup, world, other),
     }
     true
 }
 
-/// Applies an event that is no decision of a leader, an agent or a person's request.
-fn befall(setup: &Setup, world: &mut World, action: Action) -> bool {
+/// Commits a proposal that the deposed leader based on its outdated view.
+fn commit_stale(setup: &Setup, world: &mut World, command: &Command) -> bool {
+    let Some(deposed) = world.deposed.clone() else {
+        return false;
+    };
+    laws::check_verdicts(
+        &mut world.history,
+        command,
+        &deposed.cluster,
+        &deposed.inventory,
+    );
+    world.budget.stale -= 1;
+    if world.budget.stale == 0 {
+        world.deposed = None;
+    }
+    world.commit(setup, command)
+}
+
+/// Lets an agent take one step, and checks it. Returns whether it had anything to do.
+fn step_agent(setup: &Setup, world: &mut World, node: usize) -> bool {
+    let in_use = has(world.cluster.admins, node) && world.entities != 0;
+    let was_proven = world.machines[node].disk.proven;
+    let Some(effect) = agent::act(setup, &mut world.machines[node], in_use) else {
+        return false;
+    };
+    laws::check_agent_step(setup, world, node, effect, was_proven);
+
+    let machine = &mut world.machines[node];
+    if world.budget.crashes == 0
+        && matches!(
+            machine.activity,
+            Activity::Wrote(_) | Activity::RollbackWritten
+        )
+    {
+        // Without crashes nothing can happen between these two steps, so take both at once.
+        agent::act(setup, machine, in_use);
+    }
+    true
+}
+
+/// Applies an event in Kong, a fault, or a change of the group's nodes.
+fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
-        Action::Swap(node) => {
+        Action::SwapWorkers(node) => {
             let kong = &mut world.machines[node].kong;
-            let Some(listed) = kong.coming.take() else {
+            let Some(listed) = kong.pending_reload.take() else {
                 return false;
             };
-            kong.old |= kong.loaded;
+            kong.old_workers |= kong.loaded;
             kong.loaded = listed;
         }
-        Action::Drain(node) => world.machines[node].kong.old = false,
-        Action::Unproven(node) => {
-            world.budget.unproven -= 1;
-            world.machines[node].doing = Doing::RollingBack;
+        Action::Drain(node) => world.machines[node].kong.old_workers = false,
+        Action::FailVerification(node) => {
+            world.budget.failed_proofs -= 1;
+            world.machines[node].activity = Activity::RollingBack;
         }
         Action::Crash(node) => {
             world.budget.crashes -= 1;
-            world.machines[node].crash(setup.is(Mutant::FenceForgotten));
+            world.machines[node].crash();
+            if setup.has_mutant(Mutant::FenceForgotten) {
+                world.machines[node].disk.spec = Spec::default();
+            }
         }
         Action::Silence(node) => {
             world.budget.silences -= 1;
             world.machines[node].lose_lease();
             Arc::make_mut(&mut world.inventory).reports[node] = None;
         }
-        Action::Lapse(node) => world.machines[node].lose_lease(),
+        Action::ExpireLease(node) => world.machines[node].lose_lease(),
         Action::Join(node) => {
             world.budget.joins -= 1;
-            let live = world.cluster.live().map(|(_, o)| o.clone());
-            let disabling = live.is_some_and(|o| {
-                o.kind == Kind::Remove && o.current().is_some_and(|s| s.kind == StepKind::Disable)
-            });
-            world.seen.joined |= disabling;
+            let is_disabling = world
+                .cluster
+                .running_operation()
+                .is_some_and(|(_, operation)| {
+                    operation.kind == Kind::Remove
+                        && operation
+                            .current_step()
+                            .is_some_and(|s| s.kind == StepKind::Disable)
+                });
+            world.history.joined |= is_disabling;
             let boot = world.machines[node].boot;
             world.commit(setup, &Command::Register { node, boot });
         }
@@ -199,11 +240,11 @@ fn befall(setup: &Setup, world: &mut World, action: Action) -> bool {
         }
         Action::Recreate(_) => {
             world.budget.recreations -= 1;
-            let id = 2 + usize::from(world.budget.recreations);
+            let id = FIRST_NEW_ENTITY + usize::from(world.budget.recreations);
             world.entities |= bit(id);
-            let live = world.cluster.live().map(|(_, o)| o.clone());
-            let past = live.is_some_and(|o| laws::detached_once(&o));
-            world.seen.recreated |= past;
+            if let Some((_, operation)) = world.cluster.running_operation() {
+                world.history.recreated |= laws::has_detached_once(operation);
+            }
         }
         _ => return false,
     }

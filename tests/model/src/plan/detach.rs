@@ -1,92 +1,100 @@
-//! The entities in a removal: who works on them, when none is left, what happens if one is re-created, and how an
-//! aborted removal restores them.
+//! Plans the work on entities during a removal in the model.
+//!
+//! One node, the *applier*, scans for entities under a lease. The leader records the entities that
+//! it finds, and the applier then deletes them. An entity that appears later makes the removal
+//! detach again. After an abort, the applier re-creates the recorded entities.
 
 use super::{Next, Round};
 use crate::cluster::{Operation, Phase, Step, StepKind};
 use crate::command::Command;
 use crate::machine::TaskReport;
-use crate::mask::{bit, has, nodes};
+use crate::mask::{Mask, bit, is_subset, nodes};
 use crate::runbook;
 use crate::setup::Mutant;
 
 /// Number of consecutive complete scans that must have the same result.
-pub const SCANS: u8 = 2;
+pub const REQUIRED_CLEAN_SCANS: u8 = 2;
 
 impl Round<'_> {
     /// Makes sure that there is an applier, and returns to detaching if an entity appears after that barrier.
-    pub(super) fn watch(&self, id: usize, operation: &Operation, step: &Step) -> Next {
-        let scanning = match step.kind {
-            StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_past_return(),
+    pub(super) fn watch_entities(&self, id: usize, operation: &Operation, step: &Step) -> Next {
+        let needs_scans = match step.kind {
+            StepKind::Detach | StepKind::Disable | StepKind::Purge => !operation.is_irreversible(),
             StepKind::Reattach => true,
             _ => false,
         };
-        if !scanning {
-            return Next::Go;
+        if !needs_scans {
+            return Next::Continue;
         }
-        match self.keep_applier(id, operation, step) {
-            Next::Go => {}
+        match self.ensure_applier(id, operation, step) {
+            Next::Continue => {}
             other => return other,
         }
-        let found = self.scan(operation).map_or(0, |task| task.found);
-        let late = matches!(step.kind, StepKind::Disable | StepKind::Purge);
-        if !late || found == 0 || operation.phase != Phase::Progressing {
-            return Next::Go;
+
+        let found = self.latest_scan(operation).map_or(0, |task| task.found);
+        let is_after_detach = matches!(step.kind, StepKind::Disable | StepKind::Purge);
+        if !is_after_detach || found == 0 || operation.phase != Phase::Progressing {
+            return Next::Continue;
         }
         let steps = runbook::detach_again(self.setup, self.cluster, operation);
         Next::Propose(Command::Reroute {
             operation: id,
             from: operation.cursor,
-            back: false,
+            is_rollback: false,
             steps,
         })
     }
 
-    fn keep_applier(&self, id: usize, operation: &Operation, step: &Step) -> Next {
-        let reachable = |n: usize| self.cluster.is_admin(n) && self.inventory.reports[n].is_some();
-        let waits_to_begin = step.kind == StepKind::Reattach && step.is_pending();
-        if let Some(applier) = operation.applier {
-            if reachable(applier.node) {
-                let former = applier.grant;
-                let node = applier.node;
-                // A former applier may still have a lease, and would delete the entities that are restored.
-                let others = operation.appliers & !bit(node) & !self.lapsed;
-                return if waits_to_begin && others != 0 && !self.setup.is(Mutant::LeaseIgnored) {
-                    Next::Wait
-                } else if waits_to_begin {
-                    Next::Propose(Command::Assign {
-                        operation: id,
-                        node,
-                        former,
-                    })
-                } else {
-                    Next::Go
-                };
-            }
-            if !has(self.lapsed, applier.node) && !self.setup.is(Mutant::LeaseIgnored) {
-                return Next::Wait;
-            }
-        }
-        let former = operation.applier.map_or(0, |a| a.grant);
-        match nodes(self.cluster.admins).find(|n| reachable(*n)) {
-            Some(node) => Next::Propose(Command::Assign {
+    /// Assigns an applier if there is none, or if the current one is unreachable.
+    fn ensure_applier(&self, id: usize, operation: &Operation, step: &Step) -> Next {
+        let former = operation.applier.map_or(0, |applier| applier.grant);
+        let assign = |node| {
+            Next::Propose(Command::Assign {
                 operation: id,
                 node,
                 former,
-            }),
-            None => Next::Wait,
+            })
+        };
+
+        match operation.applier {
+            Some(applier) if self.can_be_applier(applier.node) => {
+                if step.kind != StepKind::Reattach || !step.is_pending() {
+                    return Next::Continue;
+                }
+                // A former applier with a lease would delete the entities that are restored.
+                if self.may_hold_lease(operation.appliers & !bit(applier.node)) {
+                    return Next::Wait;
+                }
+                // Assigning the same node again starts the step.
+                assign(applier.node)
+            }
+            Some(applier) if self.may_hold_lease(bit(applier.node)) => Next::Wait,
+            _ => nodes(self.cluster.admins)
+                .find(|node| self.can_be_applier(*node))
+                .map_or(Next::Wait, assign),
         }
     }
 
+    fn can_be_applier(&self, node: usize) -> bool {
+        self.cluster.is_admin(node) && self.inventory.reports[node].is_some()
+    }
+
+    /// Whether the lease of any of these nodes may still last.
+    fn may_hold_lease(&self, nodes: Mask) -> bool {
+        !is_subset(nodes, self.expired_leases) && !self.setup.has_mutant(Mutant::LeaseIgnored)
+    }
+
     /// The applier's answer to its present grant.
-    fn scan(&self, operation: &Operation) -> Option<TaskReport> {
+    fn latest_scan(&self, operation: &Operation) -> Option<TaskReport> {
         let applier = operation.applier?;
-        self.heard(applier.node)?
+        self.current_report(applier.node)?
             .task
             .filter(|t| t.grant == applier.grant)
     }
 
-    pub(super) fn detach(&self, id: usize, operation: &Operation) -> Option<Command> {
-        let task = self.scan(operation)?;
+    /// Records new entities. Passes the detach barrier after two scans that found none.
+    pub(super) fn plan_detach(&self, id: usize, operation: &Operation) -> Option<Command> {
+        let task = self.latest_scan(operation)?;
         let entities = task.found & !operation.recorded;
         if entities != 0 {
             return Some(Command::Record {
@@ -95,24 +103,27 @@ impl Round<'_> {
                 entities,
             });
         }
-        (task.same >= SCANS).then_some(Command::Advance {
+        (task.clean_scans >= REQUIRED_CLEAN_SCANS).then_some(Command::Advance {
             operation: id,
             from: operation.cursor,
         })
     }
 
     /// Passes the barrier after two scans that found every recorded id.
-    pub(super) fn reattach(&self, id: usize, operation: &Operation) -> Option<Command> {
-        let task = self.scan(operation)?;
-        (task.same >= SCANS).then_some(Command::Advance {
+    pub(super) fn plan_reattach(&self, id: usize, operation: &Operation) -> Option<Command> {
+        let task = self.latest_scan(operation)?;
+        (task.clean_scans >= REQUIRED_CLEAN_SCANS).then_some(Command::Advance {
             operation: id,
             from: operation.cursor,
         })
     }
 
     /// Whether a scan that began after the last verdict found no entity.
-    pub(super) fn fence(&self, operation: &Operation) -> bool {
-        let arrived = !self.setup.is(Mutant::FenceByArrival) || self.inventory.scanned;
-        arrived && self.scan(operation).is_some_and(|task| task.found == 0)
+    pub(super) fn has_fresh_empty_scan(&self, operation: &Operation) -> bool {
+        let arrived = !self.setup.has_mutant(Mutant::FenceByArrival) || self.inventory.scanned;
+        arrived
+            && self
+                .latest_scan(operation)
+                .is_some_and(|task| task.found == 0)
     }
 }

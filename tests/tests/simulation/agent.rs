@@ -1,7 +1,13 @@
-//! An agent in small steps, so that it can be killed between any two. The product's functions decide: `reconcile`,
-//! `LedgerState::admits`, `Attempts`, `status::compose`, `is_due` and `tally`. This file only simulates what they act on.
+//! A simulated agent that works in small steps, so that it can be killed between any two.
+//!
+//! The product's own functions decide: `reconcile`, `LedgerState::admits`, `Attempts` and
+//! `status::compose`. This file only carries their decisions out on a simulated [`Machine`].
+//!
+//! In one step, the agent either continues a change of Kong (write kong.conf, prepare, reload,
+//! verify), or takes new specs, observes its node, updates its status and executes one action.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 
 use kctl_node_agent::action::Action;
 use kctl_node_agent::gateway::WantedPlugins;
@@ -16,11 +22,18 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::applier::Scan;
-use super::configs::{Shop, Work, Write};
+use super::configs::{ConfigStore, ConfigWork, Write};
 use super::machine::{Machine, Workers};
 
+/// While faults happen: the chance that an action fails.
+const FAILURE_CHANCE: f64 = 0.1;
+/// The share of these failures that make the verification of a reload fail.
+const FAILED_PROOF_CHANCE: f64 = 0.4;
+/// The chance that a preflight misses a broken release.
+const MISSED_ERROR_CHANCE: f64 = 0.3;
+
 /// Everything outside of its node that an agent can use in one step.
-pub struct Surroundings<'a> {
+pub struct Environment<'a> {
     pub now: Timestamp,
     pub rng: &'a mut SmallRng,
     /// The group's entities: id to plugin.
@@ -29,23 +42,20 @@ pub struct Surroundings<'a> {
     pub orphans: &'a BTreeSet<String>,
     /// Whether random faults happen.
     pub chaos: bool,
-    pub facts: Vec<Fact>,
-    pub shop: &'a mut Shop,
+    /// What happened in this step, for the invariants.
+    pub events: Vec<AgentEvent>,
+    pub config_store: &'a mut ConfigStore,
     /// The grant for the group's configurations, if the leader confirms it to this node.
     pub config_grant: Option<Grant>,
+    /// The writes of configurations in this step, for the invariants.
     pub writes: Vec<Write>,
 }
 
 /// An event on a node that the invariants check.
 #[derive(Clone, Debug)]
-pub enum Fact {
-    Reloaded {
-        before: Workers,
-        after: Workers,
-        proven: WantedPlugins,
-        asked: Option<Box<NodeSpec>>,
-    },
-    Deleted {
+pub enum AgentEvent {
+    Reloaded(Reload),
+    FilesDeleted {
         plugin: PluginName,
         placement: Placement,
     },
@@ -60,71 +70,87 @@ pub enum Fact {
         plugin: PluginName,
     },
     /// A complete scan found no entity of the plugin.
-    FoundNone(PluginName),
-    Conflict(String),
+    EmptyScan(PluginName),
+    /// Two specs of one generation differ.
+    SpecConflict(String),
     RolledBack,
-    Refused,
+    SpecRefused,
     Fetched(PluginName),
     /// The agent began something although its node is held.
     BegunWhileHeld(Action),
 }
 
+/// A reload that Kong accepted, with what the agent had verified and was asked for at that time.
+#[derive(Clone, Debug)]
+pub struct Reload {
+    pub before: Workers,
+    pub after: Workers,
+    pub proven: WantedPlugins,
+    pub spec: Option<Box<NodeSpec>>,
+}
+
 #[derive(Debug)]
 pub struct Agent {
     /// The state on disk.
-    pub record: LedgerState,
+    pub ledger: LedgerState,
     pub process: Option<Process>,
 }
 
+/// The memory of a running agent, which is lost when it is killed.
 #[derive(Debug, Default)]
 pub struct Process {
-    pub record: LedgerState,
+    pub ledger: LedgerState,
     pub inbox: VecDeque<NodeSpec>,
-    doing: Option<Doing>,
+    change: Option<Change>,
+    /// The running scan of entities, and the report on such scans.
     pub scan: Option<Scan>,
     pub report: Option<EntityReport>,
-    pub configs: Work,
+    pub configs: ConfigWork,
     pub scanned_at: Timestamp,
     pub lease_until: Timestamp,
     /// A new status that was not sent to the control plane yet.
     pub status: Option<NodeStatus>,
-    pub told: Option<NodeStatus>,
+    /// The status that was sent last.
+    pub sent_status: Option<NodeStatus>,
     /// What was observed for the last status, and whether anything else in the status has changed since.
-    looked: Option<NodeObservation>,
-    changed: bool,
+    last_observation: Option<NodeObservation>,
+    is_status_stale: bool,
 }
 
+/// The next step of a change of Kong.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum At {
+enum ChangeStep {
     Write,
     Prepare,
-    Hup,
+    Reload,
     Prove,
     RollbackWrite,
     RollbackPrepare,
-    RollbackHup,
+    RollbackReload,
 }
 
+/// A change of Kong that has begun.
 #[derive(Debug)]
-struct Doing {
+struct Change {
     /// Empty if no plugin was requested and the agent restores the former state.
     plugins: BTreeMap<PluginName, Grant>,
     wanted: WantedPlugins,
-    at: At,
-    unlucky: bool,
+    next_step: ChangeStep,
+    /// An injected fault: the verification will fail.
+    should_fail: bool,
 }
 
 impl Agent {
     /// Another installation of the agent. `serial` makes its nonce unique.
     pub fn new(node: &NodeId, serial: u64) -> Self {
         let nonce = format!("nonce-{node}-{serial}");
-        let record = LedgerState {
+        let ledger = LedgerState {
             node: Some(node.clone()),
             nonce,
             ..LedgerState::default()
         };
         let mut agent = Self {
-            record,
+            ledger,
             process: None,
         };
         agent.start();
@@ -133,131 +159,165 @@ impl Agent {
 
     pub fn start(&mut self) {
         // Only the written state survives a restart.
-        let written = serde_json::to_vec(&self.record).unwrap();
-        let mut record: LedgerState = serde_json::from_slice(&written).unwrap();
-        record.restart();
-        self.record = record.clone();
+        let written = serde_json::to_vec(&self.ledger).unwrap();
+        let mut ledger: LedgerState = serde_json::from_slice(&written).unwrap();
+        ledger.restart();
+        self.ledger = ledger.clone();
         self.process = Some(Process {
-            record,
+            ledger,
             ..Process::default()
         });
     }
 
+    /// The epoch and generation of the spec on the disk.
+    pub fn fence(&self) -> Fence {
+        fence_of(&self.ledger)
+    }
+
     /// Performs one small step. Returns whether there was anything to do.
-    pub fn step(&mut self, machine: &mut Machine, around: &mut Surroundings<'_>) -> bool {
+    pub fn step(&mut self, machine: &mut Machine, env: &mut Environment<'_>) -> bool {
         let Self {
-            record,
+            ledger,
             process: Some(process),
         } = self
         else {
             return false;
         };
-        let entity_work =
-            process.entity_step(machine, around) | process.config_step(machine, around);
-        if let Some(doing) = process.doing.take() {
-            process.doing = process.enact_step(doing, machine, around);
-            *record = process.record.clone();
-            process.changed = true;
+        // `|` does not short-circuit, so both kinds of work get their step.
+        let did_entity_work = process.entity_step(machine, env) | process.config_step(machine, env);
+        if let Some(change) = process.change.take() {
+            process.change = process.continue_change(change, machine, env);
+            *ledger = process.ledger.clone();
+            process.is_status_stale = true;
             return true;
         }
-        let accepted = !process.inbox.is_empty();
-        process.changed |= accepted;
-        while let Some(spec) = process.inbox.pop_front() {
-            match process.record.admits(&spec) {
-                Ok(true) => process.record.follow(spec),
-                Ok(false) => {}
-                Err(fault) if fault.code == Code::SPEC_CONFLICT => {
-                    around.facts.push(Fact::Conflict(fault.message))
-                }
-                Err(_) => around.facts.push(Fact::Refused),
-            }
-        }
-        let in_use = in_use(around.entities);
-        let observed = process.observe(machine, &in_use);
-        let spec = process.record.spec.as_ref();
-        let traffic = machine
-            .clients
-            .as_mut()
-            .map(|clients| clients.measure(around.now, &machine.loaded, spec));
-        if process.changed
-            || entity_work
-            || traffic.is_some()
-            || process.looked.as_ref() != Some(&observed)
-        {
-            let mut status = status::compose(spec, &observed, &process.record.attempts, None);
-            status.traffic = traffic;
-            status.task.clone_from(&process.report);
-            status.configures = true;
-            status.configs.clone_from(&process.configs.report);
-            if process.told.as_ref() != Some(&status) {
-                process.status = Some(status);
-            }
-            process.looked = Some(observed.clone());
-            process.changed = false;
-        }
-        let action = spec.and_then(|spec| {
-            reconcile(spec, &observed, &process.record.attempts, around.now)
-                .into_iter()
-                .next()
-        });
-        let acts = action.is_some();
-        if spec.is_some_and(|s| s.hold.is_some()) {
-            let leaves = |a: &&Action| {
-                !matches!(a, Action::Drain { .. } | Action::Undrain | Action::RollBack)
-            };
-            around.facts.extend(
-                action
-                    .iter()
-                    .find(leaves)
-                    .cloned()
-                    .map(Fact::BegunWhileHeld),
-            );
-        }
+
+        let has_new_specs = !process.inbox.is_empty();
+        process.accept_specs(env);
+        process.is_status_stale |= has_new_specs || did_entity_work;
+        let observed = process.observe(machine, &plugins_in_use(env.entities));
+        process.update_status(&observed, machine, env.now);
+
+        let action = process.next_action(&observed, env);
+        let has_acted = action.is_some();
         if let Some(action) = action {
-            process.execute(action, &observed, machine, around);
-            process.changed = true;
+            process.execute(action, &observed, machine, env);
+            process.is_status_stale = true;
         }
-        if process.changed || accepted {
-            *record = process.record.clone();
+        if has_acted || has_new_specs {
+            *ledger = process.ledger.clone();
         }
-        acts || entity_work
+        has_acted || did_entity_work
     }
 }
 
-pub fn in_use(entities: &BTreeMap<String, PluginName>) -> BTreeSet<PluginName> {
+/// The position of a spec in the cluster's history. An agent never goes back to a lower one (I8).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fence {
+    pub epoch: u64,
+    pub generation: u64,
+}
+
+pub fn fence_of(ledger: &LedgerState) -> Fence {
+    match &ledger.spec {
+        Some(spec) => Fence {
+            epoch: spec.epoch,
+            generation: spec.generation,
+        },
+        None => Fence::default(),
+    }
+}
+
+/// The plugins that have entities.
+pub fn plugins_in_use(entities: &BTreeMap<String, PluginName>) -> BTreeSet<PluginName> {
     entities.values().cloned().collect()
 }
 
 impl Process {
     pub fn is_at_rest(&self) -> bool {
-        self.doing.is_none() && !self.record.rollback_due
+        self.change.is_none() && !self.ledger.rollback_due
     }
 
     pub fn reserve_link_dir_number(&mut self) -> u64 {
-        self.record.generation += 1;
-        self.record.generation
+        self.ledger.generation += 1;
+        self.ledger.generation
+    }
+
+    fn accept_specs(&mut self, env: &mut Environment<'_>) {
+        while let Some(spec) = self.inbox.pop_front() {
+            match self.ledger.admits(&spec) {
+                Ok(true) => self.ledger.follow(spec),
+                Ok(false) => {}
+                Err(fault) if fault.code == Code::SPEC_CONFLICT => {
+                    env.events.push(AgentEvent::SpecConflict(fault.message))
+                }
+                Err(_) => env.events.push(AgentEvent::SpecRefused),
+            }
+        }
+    }
+
+    /// Composes the status if anything in it may have changed, and queues it if it has.
+    fn update_status(&mut self, observed: &NodeObservation, machine: &mut Machine, now: Timestamp) {
+        let spec = self.ledger.spec.as_ref();
+        let traffic = machine
+            .clients
+            .as_mut()
+            .map(|clients| clients.measure(now, &machine.loaded, spec));
+        if !self.is_status_stale
+            && traffic.is_none()
+            && self.last_observation.as_ref() == Some(observed)
+        {
+            return;
+        }
+
+        let mut status = status::compose(spec, observed, &self.ledger.attempts, None);
+        status.traffic = traffic;
+        status.task.clone_from(&self.report);
+        status.configures = true;
+        status.configs.clone_from(&self.configs.report);
+        if self.sent_status.as_ref() != Some(&status) {
+            self.status = Some(status);
+        }
+        self.last_observation = Some(observed.clone());
+        self.is_status_stale = false;
+    }
+
+    /// Asks `reconcile` what to do, and reports an action that a hold forbids.
+    fn next_action(&self, observed: &NodeObservation, env: &mut Environment<'_>) -> Option<Action> {
+        let spec = self.ledger.spec.as_ref()?;
+        let action = reconcile(spec, observed, &self.ledger.attempts, env.now)
+            .into_iter()
+            .next()?;
+        let is_allowed_while_held = matches!(
+            action,
+            Action::Drain { .. } | Action::Undrain | Action::RollBack
+        );
+        if spec.hold.is_some() && !is_allowed_while_held {
+            env.events.push(AgentEvent::BegunWhileHeld(action.clone()));
+        }
+        Some(action)
     }
 
     fn observe(&self, machine: &Machine, in_use: &BTreeSet<PluginName>) -> NodeObservation {
-        let record = &self.record;
-        let used = machine.used(&record.proven);
+        let ledger = &self.ledger;
+        let used = machine.used_link_dirs(&ledger.proven);
         NodeObservation {
             kong: machine.observe(in_use),
             stored: machine.stored.clone(),
-            proven: record.proven.clone(),
-            next_start: record.next_start.clone(),
-            proof_holds: machine.still_runs(&record.proven),
-            rollback_due: record.rollback_due,
-            managed: record.managed.clone(),
-            idle_link_dirs: machine.link_dirs.keys().any(|g| !used.contains(g)),
-            tainted: record.tainted.clone(),
-            last_reload: record.last_reload,
+            proven: ledger.proven.clone(),
+            next_start: ledger.next_start.clone(),
+            proof_holds: machine.still_runs(&ledger.proven),
+            rollback_due: ledger.rollback_due,
+            managed: ledger.managed.clone(),
+            idle_link_dirs: machine.link_dirs.keys().any(|dir| !used.contains(dir)),
+            tainted: ledger.tainted.clone(),
+            last_reload: ledger.last_reload,
             policy: AgentPolicy {
                 reload_interval_ms: 300,
                 drains: machine.drains,
                 ..AgentPolicy::default()
             },
-            traffic: record.traffic,
+            traffic: ledger.traffic,
             ..NodeObservation::default()
         }
     }
@@ -267,16 +327,16 @@ impl Process {
         action: Action,
         observed: &NodeObservation,
         machine: &mut Machine,
-        around: &mut Surroundings<'_>,
+        env: &mut Environment<'_>,
     ) {
-        let attempts = &mut self.record.attempts;
-        let unlucky = around.chaos && around.rng.random_bool(0.1);
+        let attempts = &mut self.ledger.attempts;
+        let should_fail = env.chaos && env.rng.random_bool(FAILURE_CHANCE);
         match action {
-            Action::Fetch { plugin, grant, .. } if unlucky => attempts.wait(
+            Action::Fetch { plugin, grant, .. } if should_fail => attempts.wait(
                 &plugin,
                 grant,
                 Failure::new(Code::FETCH_FAILED, "made up"),
-                around.now,
+                env.now,
             ),
             Action::Fetch {
                 plugin,
@@ -289,15 +349,16 @@ impl Process {
                     .or_default()
                     .insert(release.placement());
                 attempts.succeed(&plugin, grant);
-                around.facts.push(Fact::Fetched(plugin));
+                env.events.push(AgentEvent::Fetched(plugin));
             }
             Action::Preflight {
                 plugins,
                 wanted,
                 how,
             } => {
-                // A preflight does not find every error.
-                if machine.tries(&wanted) || (around.chaos && around.rng.random_bool(0.3)) {
+                if machine.passes_preflight(&wanted)
+                    || (env.chaos && env.rng.random_bool(MISSED_ERROR_CHANCE))
+                {
                     attempts.pass_all(&plugins, &wanted, how);
                 } else {
                     attempts.reject(&plugins, &Failure::new(Code::PREFLIGHT_FAILED, "made up"));
@@ -310,33 +371,26 @@ impl Process {
                 if !wanted
                     .listed
                     .iter()
-                    .all(|(name, release)| machine.has(name, release))
+                    .all(|(name, release)| machine.has_files(name, release))
                 {
-                    return self.give_up(&plugins, "FILES_CHANGED");
+                    return self.give_up(&plugins, Code::FILES_CHANGED);
                 }
-                let known = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
-                let known = known
-                    .into_iter()
-                    .flatten()
-                    .find(|g| machine.links_exactly(g, &wanted))
-                    .cloned();
-                wanted.link_dir =
-                    known.or_else(|| machine.link(self.reserve_link_dir_number(), &wanted));
-                self.record.managed.extend(plugins.keys().cloned());
-                self.record.last_reload = Some(around.now);
-                let unlucky = unlucky && around.rng.random_bool(0.4);
-                self.doing = Some(Doing {
+                wanted.link_dir = self.find_or_create_link_dir(&wanted, observed, machine);
+                self.ledger.managed.extend(plugins.keys().cloned());
+                self.ledger.last_reload = Some(env.now);
+                let should_fail = should_fail && env.rng.random_bool(FAILED_PROOF_CHANCE);
+                self.change = Some(Change {
                     plugins,
                     wanted,
-                    at: At::Write,
-                    unlucky,
+                    next_step: ChangeStep::Write,
+                    should_fail,
                 });
             }
             Action::Arrange {
                 plugin,
                 grant,
                 wanted,
-            } if !machine.tries(&wanted) => {
+            } if !machine.passes_preflight(&wanted) => {
                 attempts.fail(
                     &plugin,
                     grant,
@@ -348,195 +402,192 @@ impl Process {
                 grant,
                 mut wanted,
             } => {
-                wanted.link_dir = machine.link(self.reserve_link_dir_number(), &wanted);
+                wanted.link_dir = machine.create_link_dir(self.reserve_link_dir_number(), &wanted);
                 machine.conf.edit(&wanted);
                 // A real start prepares by itself.
                 machine.prepared = machine.conf.clone();
-                let record = &mut self.record;
-                record
+                let ledger = &mut self.ledger;
+                ledger
                     .next_start
-                    .arranged(&plugin, grant, &wanted, &mut record.attempts);
-                record.managed.insert(plugin);
-                (record.proven, record.rollback_due) = (wanted, false);
+                    .arranged(&plugin, grant, &wanted, &mut ledger.attempts);
+                ledger.managed.insert(plugin);
+                ledger.proven = wanted;
+                ledger.rollback_due = false;
             }
-            Action::Confirm => self.record.next_start.confirm(),
+            Action::Confirm => self.ledger.next_start.confirm(),
             Action::RollBack => {
-                self.doing = Some(Doing {
+                self.change = Some(Change {
                     plugins: BTreeMap::new(),
                     wanted: self.rollback_target(),
-                    at: At::RollbackWrite,
-                    unlucky,
+                    next_step: ChangeStep::RollbackWrite,
+                    should_fail,
                 });
             }
             Action::Delete { plugin, placement } => {
-                let used = machine.used(&self.record.proven);
-                machine.link_dirs.retain(|g, _| used.contains(g));
-                if let Some(stored) = machine.stored.get_mut(&plugin) {
-                    stored.remove(&placement);
-                    if stored.is_empty() {
-                        machine.stored.remove(&plugin);
-                    }
-                }
-                around.facts.push(Fact::Deleted { plugin, placement });
+                machine.delete_idle_link_dirs(&self.ledger.proven);
+                machine.delete_files(&plugin, &placement);
+                env.events
+                    .push(AgentEvent::FilesDeleted { plugin, placement });
             }
-            Action::Drain { .. } => {
-                self.record.traffic = if unlucky {
-                    DrainState::Unsure
-                } else {
-                    DrainState::Out
-                }
+            Action::Drain { .. } | Action::Undrain if should_fail => {
+                self.ledger.traffic = DrainState::Unsure
             }
-            Action::Undrain => {
-                self.record.traffic = if unlucky {
-                    DrainState::Unsure
-                } else {
-                    DrainState::In
-                }
-            }
-            Action::DeleteIdleLinkDirs => {
-                let used = machine.used(&self.record.proven);
-                machine.link_dirs.retain(|g, _| used.contains(g));
-            }
+            Action::Drain { .. } => self.ledger.traffic = DrainState::Out,
+            Action::Undrain => self.ledger.traffic = DrainState::In,
+            Action::DeleteIdleLinkDirs => machine.delete_idle_link_dirs(&self.ledger.proven),
         }
+    }
+
+    fn find_or_create_link_dir(
+        &mut self,
+        wanted: &WantedPlugins,
+        observed: &NodeObservation,
+        machine: &mut Machine,
+    ) -> Option<PathBuf> {
+        let candidates = [&observed.kong.conf_link_dir, &observed.proven.link_dir];
+        let existing = candidates
+            .into_iter()
+            .flatten()
+            .find(|dir| machine.links_exactly(dir, wanted))
+            .cloned();
+        existing.or_else(|| machine.create_link_dir(self.reserve_link_dir_number(), wanted))
     }
 
     /// The configuration to roll back to: the verified plugins, and no others of kctl.
     fn rollback_target(&self) -> WantedPlugins {
-        let mut back = self.record.proven.clone();
-        let ours = self
-            .record
+        let mut former_plugins = self.ledger.proven.clone();
+        let unproven = self
+            .ledger
             .managed
             .iter()
-            .filter(|n| !back.listed.contains_key(*n))
+            .filter(|n| !former_plugins.listed.contains_key(*n))
             .cloned();
-        back.unlisted = ours.collect();
-        back
+        former_plugins.unlisted = unproven.collect();
+        former_plugins
     }
 
     /// Follows the steps of the gateway: write, prepare, reload, verify. If the verification fails, it rolls back.
-    fn enact_step(
+    /// Takes one step, and returns the change unless it has ended.
+    fn continue_change(
         &mut self,
-        mut doing: Doing,
+        mut change: Change,
         machine: &mut Machine,
-        around: &mut Surroundings<'_>,
-    ) -> Option<Doing> {
-        let used = in_use(around.entities);
-        let back = self.rollback_target();
-        let wait = |this: &mut Self, doing: &Doing, code: &str| {
-            for (plugin, grant) in &doing.plugins {
-                this.record.attempts.wait(
-                    plugin,
-                    *grant,
-                    Failure::new(Code::parse(code), "made up"),
-                    around.now,
-                );
-            }
-        };
-        doing.at = match doing.at {
-            At::Write => {
-                if machine.proves(&doing.wanted) {
-                    self.proven(doing);
+        env: &mut Environment<'_>,
+    ) -> Option<Change> {
+        let used = plugins_in_use(env.entities);
+        let former_plugins = self.rollback_target();
+        change.next_step = match change.next_step {
+            ChangeStep::Write => {
+                if machine.matches(&change.wanted) {
+                    self.record_proof(change);
                     return None;
                 }
-                if !machine.up {
-                    wait(self, &doing, "KONG_DOWN");
+                if !machine.is_up {
+                    self.retry_later(&change, Code::KONG_DOWN, env.now);
                     return None;
                 }
                 let mut next = machine.conf.clone();
-                next.edit(&doing.wanted);
-                if machine.admin && !used.is_subset(&next.listed) {
-                    wait(self, &doing, "IN_USE_NOT_ENABLED");
+                next.edit(&change.wanted);
+                if machine.has_admin_api && !used.is_subset(&next.listed) {
+                    self.retry_later(&change, Code::IN_USE_NOT_ENABLED, env.now);
                     return None;
                 }
                 machine.conf = next;
-                At::Prepare
+                ChangeStep::Prepare
             }
-            At::Prepare => {
+            ChangeStep::Prepare => {
                 machine.prepared = machine.conf.clone();
-                At::Hup
+                ChangeStep::Reload
             }
-            At::Hup if machine.proves(&doing.wanted) => At::Prove,
-            At::Hup if !machine.up => {
+            ChangeStep::Reload if machine.matches(&change.wanted) => ChangeStep::Prove,
+            ChangeStep::Reload if !machine.is_up => {
                 // No reload was sent, so restoring the files is enough.
-                machine.conf.edit(&back);
+                machine.conf.edit(&former_plugins);
                 machine.prepared = machine.conf.clone();
-                wait(self, &doing, "KONG_DOWN");
+                self.retry_later(&change, Code::KONG_DOWN, env.now);
                 return None;
             }
-            At::Hup => {
-                self.hup(machine, &used, around);
-                At::Prove
+            ChangeStep::Reload => {
+                self.reload(machine, &used, env);
+                ChangeStep::Prove
             }
-            At::Prove if machine.proves(&doing.wanted) && !doing.unlucky => {
-                self.proven(doing);
+            ChangeStep::Prove if machine.matches(&change.wanted) && !change.should_fail => {
+                self.record_proof(change);
                 return None;
             }
-            At::Prove => At::RollbackWrite,
-            At::RollbackWrite => {
-                if machine.proves(&back) {
-                    around.facts.push(Fact::RolledBack);
-                    return self.finish_rollback(&doing);
+            ChangeStep::Prove => ChangeStep::RollbackWrite,
+            ChangeStep::RollbackWrite => {
+                if machine.matches(&former_plugins) {
+                    env.events.push(AgentEvent::RolledBack);
+                    return self.finish_rollback(&change);
                 }
-                machine.conf.edit(&back);
-                At::RollbackPrepare
+                machine.conf.edit(&former_plugins);
+                ChangeStep::RollbackPrepare
             }
-            At::RollbackPrepare => {
+            ChangeStep::RollbackPrepare => {
                 machine.prepared = machine.conf.clone();
-                At::RollbackHup
+                ChangeStep::RollbackReload
             }
-            At::RollbackHup => {
-                let refused = machine.admin && !used.is_subset(&machine.prepared.listed);
-                if !refused && machine.up {
-                    self.hup(machine, &used, around);
+            ChangeStep::RollbackReload => {
+                let refused = machine.has_admin_api && !used.is_subset(&machine.prepared.listed);
+                if !refused && machine.is_up {
+                    self.reload(machine, &used, env);
                 }
-                if machine.proves(&back) {
-                    around.facts.push(Fact::RolledBack);
-                    return self.finish_rollback(&doing);
+                if machine.matches(&former_plugins) {
+                    env.events.push(AgentEvent::RolledBack);
+                    return self.finish_rollback(&change);
                 }
-                self.record.rollback_due = !self.record.next_start.is_awaited();
-                self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
+                self.ledger.rollback_due = !self.ledger.next_start.is_awaited();
+                self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
                 return None;
             }
         };
-        Some(doing)
+        Some(change)
     }
 
-    fn hup(
+    fn reload(
         &mut self,
         machine: &mut Machine,
         used: &BTreeSet<PluginName>,
-        around: &mut Surroundings<'_>,
+        env: &mut Environment<'_>,
     ) {
         let before = machine.loaded.clone();
-        if machine.hup(used) {
-            let asked = self.record.spec.clone().map(Box::new);
-            let proven = self.record.proven.clone();
-            around.facts.push(Fact::Reloaded {
+        if machine.reload(used) {
+            env.events.push(AgentEvent::Reloaded(Reload {
                 before,
                 after: machine.loaded.clone(),
-                proven,
-                asked,
-            });
+                proven: self.ledger.proven.clone(),
+                spec: self.ledger.spec.clone().map(Box::new),
+            }));
         }
     }
 
-    fn finish_rollback(&mut self, doing: &Doing) -> Option<Doing> {
-        self.record.rollback_due = false;
-        self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
+    fn finish_rollback(&mut self, change: &Change) -> Option<Change> {
+        self.ledger.rollback_due = false;
+        self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
         None
     }
 
-    fn proven(&mut self, doing: Doing) {
-        self.record.proven = doing.wanted;
-        self.record.next_start.confirm();
-        for (plugin, grant) in &doing.plugins {
-            self.record.attempts.succeed(plugin, *grant);
+    fn record_proof(&mut self, change: Change) {
+        self.ledger.proven = change.wanted;
+        self.ledger.next_start.confirm();
+        for (plugin, grant) in &change.plugins {
+            self.ledger.attempts.succeed(plugin, *grant);
         }
     }
 
-    fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, code: &str) {
-        self.record
+    fn retry_later(&mut self, change: &Change, code: Code, now: Timestamp) {
+        let failure = Failure::new(code, "made up");
+        for (plugin, grant) in &change.plugins {
+            self.ledger
+                .attempts
+                .wait(plugin, *grant, failure.clone(), now);
+        }
+    }
+
+    fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, code: Code) {
+        self.ledger
             .attempts
-            .give_up(plugins, &Failure::new(Code::parse(code), "made up"));
+            .give_up(plugins, &Failure::new(code, "made up"));
     }
 }

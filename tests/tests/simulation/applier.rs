@@ -1,130 +1,162 @@
-//! An agent's work on entities, one request at a time.
+//! A simulated agent's work as the applier: it deletes entities for a removal, and re-creates them
+//! after an abort.
+//!
+//! A scan lists the plugin's entities, changes them, and then reports. Each request to Kong is a
+//! step of its own, so that the lease can end between any two.
 
 use std::collections::BTreeMap;
 
 use kctl_node_agent::entities::applier::{is_due, missing, tally, tally_attached, unknown};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
-use kctl_shared::spec::{Entity, EntityReport, Failure};
+use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure};
+use kctl_shared::time::Timestamp;
 
-use super::agent::{Fact, Process, Surroundings};
+use super::agent::{AgentEvent, Environment, Process};
 use super::machine::Machine;
 
 /// The agent begins no request if the lease ends sooner than this, because the request could outlast it.
-pub const MARGIN_MS: u64 = 3_000;
+pub const LEASE_MARGIN_MS: u64 = 3_000;
 pub const SCAN_EVERY_MS: u64 = 1_000;
 
+/// A scan that has begun.
 #[derive(Debug)]
 pub struct Scan {
     found: Vec<Entity>,
+    /// The index of the next entity in `found` that may have to be deleted.
     next: usize,
     /// Ids that still have to be re-created.
     missing: Vec<String>,
+    /// Ids that Kong did not accept again.
     refused: BTreeMap<String, Failure>,
+}
+
+impl Scan {
+    fn begin(task: &EntityTask, env: &Environment<'_>) -> Self {
+        let found: Vec<_> = env
+            .entities
+            .iter()
+            .filter(|(_, plugin)| **plugin == task.plugin)
+            .map(|(id, _)| Entity {
+                id: id.clone(),
+                scope: "route".into(),
+                target: String::new(),
+                body: String::new(),
+                workspace: String::new(),
+            })
+            .collect();
+        let missing = missing(task, &found).into_iter().collect();
+        Self {
+            found,
+            next: 0,
+            missing,
+            refused: BTreeMap::new(),
+        }
+    }
+
+    fn recreate(&mut self, id: String, task: &EntityTask, env: &mut Environment<'_>) {
+        if env.orphans.contains(&id) {
+            self.refused
+                .insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
+            return;
+        }
+        let plugin = task.plugin.clone();
+        env.entities.insert(id.clone(), plugin.clone());
+        env.events.push(AgentEvent::EntityAttached { id, plugin });
+    }
+
+    /// Deletes the next entity that the task allows. Returns `false` if none is left.
+    fn delete_next(&mut self, task: &EntityTask, env: &mut Environment<'_>) -> bool {
+        while let Some(entity) = self.found.get(self.next) {
+            self.next += 1;
+            if is_due(task, entity) {
+                if env.entities.remove(&entity.id).is_some() {
+                    env.events.push(AgentEvent::EntityDeleted {
+                        id: entity.id.clone(),
+                    });
+                }
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Adds the result to the report. A removal also saves the entities that it did not know.
+    fn finish(self, task: &EntityTask, report: &mut EntityReport, env: &mut Environment<'_>) {
+        report.waiting = None;
+        if self.found.is_empty() {
+            env.events.push(AgentEvent::EmptyScan(task.plugin.clone()));
+        }
+        if task.attach.is_empty() {
+            let ids: Vec<_> = unknown(task, &self.found).map(|e| e.id.clone()).collect();
+            let saved = (!ids.is_empty()).then(|| Digest::of(ids.join(" ").as_bytes()));
+            env.events.push(AgentEvent::EntitiesSaved { ids });
+            tally(report, self.found, saved);
+        } else {
+            tally_attached(report, task, self.found, self.refused);
+        }
+    }
 }
 
 impl Process {
     /// Makes one request for entities, under the lease. Returns whether it did anything.
-    pub fn entity_step(&mut self, machine: &Machine, around: &mut Surroundings<'_>) -> bool {
-        let Some(task) = self.record.spec.as_ref().and_then(|s| s.task.clone()) else {
+    pub fn entity_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
+        let Some(task) = self.ledger.spec.as_ref().and_then(|s| s.task.clone()) else {
             self.scan = None;
             return self.report.take().is_some();
         };
-        let begun = EntityReport::of(&task);
-        let mut report = self
-            .report
-            .take()
-            .filter(|r| r.is_of_same(&begun))
-            .unwrap_or_else(|| {
+        let empty_report = EntityReport::of(&task);
+        let mut report = match self.report.take() {
+            Some(report) if report.is_of_same(&empty_report) => report,
+            // The task has changed, so a running scan proves nothing.
+            _ => {
                 self.scan = None;
-                begun
-            });
-        let leased = around.now.plus_ms(MARGIN_MS) < self.lease_until;
-        if !leased || !machine.up {
+                empty_report
+            }
+        };
+        let did_work = self.continue_scan(&task, &mut report, machine, env);
+        self.report = Some(report);
+        did_work
+    }
+
+    /// Whether the lease lasts long enough for one more request.
+    pub fn has_lease(&self, now: Timestamp) -> bool {
+        now.plus_ms(LEASE_MARGIN_MS) < self.lease_until
+    }
+
+    fn continue_scan(
+        &mut self,
+        task: &EntityTask,
+        report: &mut EntityReport,
+        machine: &Machine,
+        env: &mut Environment<'_>,
+    ) -> bool {
+        if !self.has_lease(env.now) || !machine.is_up {
             self.scan = None;
             report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
-            self.report = Some(report);
             return false;
         }
-        let due = around.now.since(self.scanned_at) >= SCAN_EVERY_MS || report.scans == 0;
-        match self.scan.take() {
-            None if due => {
-                let found = around
-                    .entities
-                    .iter()
-                    .filter(|(_, plugin)| **plugin == task.plugin);
-                let found: Vec<_> = found
-                    .map(|(id, _)| Entity {
-                        id: id.clone(),
-                        scope: "route".into(),
-                        target: String::new(),
-                        body: String::new(),
-                        workspace: String::new(),
-                    })
-                    .collect();
-                let missing = missing(&task, &found).into_iter().collect();
-                self.scan = Some(Scan {
-                    found,
-                    next: 0,
-                    missing,
-                    refused: BTreeMap::new(),
-                });
+        let Some(mut scan) = self.scan.take() else {
+            let is_scan_due = env.now.since(self.scanned_at) >= SCAN_EVERY_MS || report.scans == 0;
+            if is_scan_due {
+                self.scan = Some(Scan::begin(task, env));
             }
-            None => {
-                self.report = Some(report);
+            return is_scan_due;
+        };
+
+        if let Some(id) = scan.missing.pop() {
+            if !machine.loaded.contains_key(&task.plugin) {
+                report.waiting = Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
                 return false;
             }
-            Some(mut scan) => {
-                if let Some(id) = scan.missing.pop() {
-                    if !machine.loaded.contains_key(&task.plugin) {
-                        report.waiting =
-                            Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
-                        self.report = Some(report);
-                        return false;
-                    }
-                    if around.orphans.contains(&id) {
-                        scan.refused
-                            .insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
-                    } else {
-                        around.entities.insert(id.clone(), task.plugin.clone());
-                        around.facts.push(Fact::EntityAttached {
-                            id,
-                            plugin: task.plugin.clone(),
-                        });
-                    }
-                    self.scan = Some(scan);
-                    self.report = Some(report);
-                    return true;
-                }
-                while let Some(entity) = scan.found.get(scan.next) {
-                    scan.next += 1;
-                    if is_due(&task, entity) {
-                        if around.entities.remove(&entity.id).is_some() {
-                            around.facts.push(Fact::EntityDeleted {
-                                id: entity.id.clone(),
-                            });
-                        }
-                        self.scan = Some(scan);
-                        self.report = Some(report);
-                        return true;
-                    }
-                }
-                report.waiting = None;
-                if scan.found.is_empty() {
-                    around.facts.push(Fact::FoundNone(task.plugin.clone()));
-                }
-                if task.attach.is_empty() {
-                    let ids: Vec<_> = unknown(&task, &scan.found).map(|e| e.id.clone()).collect();
-                    let saved = (!ids.is_empty()).then(|| Digest::of(ids.join(" ").as_bytes()));
-                    around.facts.push(Fact::EntitiesSaved { ids });
-                    tally(&mut report, scan.found, saved);
-                } else {
-                    tally_attached(&mut report, &task, scan.found, scan.refused);
-                }
-                self.scanned_at = around.now;
-            }
+            scan.recreate(id, task, env);
+            self.scan = Some(scan);
+        } else if scan.delete_next(task, env) {
+            self.scan = Some(scan);
+        } else {
+            scan.finish(task, report, env);
+            self.scanned_at = env.now;
         }
-        self.report = Some(report);
         true
     }
 }

@@ -1,205 +1,241 @@
-//! After the faults every operation must end, every node must match its spec, and the cluster must keep working.
+//! The second phase of a schedule: the faults stop, and the cluster must recover.
+//!
+//! Time now passes in *rounds*, in which every process works and every message arrives. A simulated
+//! operator resolves what only a person can. Every operation must end, every node must match its
+//! spec, and one more operation must then succeed.
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::maintenance::GroupChange;
 use kctl_control_plane::state::operation::{Operation, Phase};
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::PluginSpec;
 use rand::RngExt as _;
 
-use super::agent::in_use;
+use super::agent::plugins_in_use;
 use super::control::group;
-use super::laws::Law;
+use super::laws::Violation;
 use super::world::World;
 
 /// More rounds than any recovery needs: pauses, retries, leases and grace periods are all below 40 s.
-const ROUNDS: usize = 1_200;
-/// An operator looks at waiting operations once in so many rounds.
-const PATIENCE: usize = 100;
-/// A person looks at waiting nodes once in so many rounds.
-const ATTENTION: usize = 10;
-const ROUND_MS: u64 = 500;
+const MAX_ROUNDS: usize = 1_200;
+/// Rounds between two times that the operator deletes entities which block progress.
+const CLEANUP_INTERVAL: usize = 100;
+/// Rounds between two times that the operator helps waiting nodes.
+const OPERATOR_INTERVAL: usize = 10;
+pub const ROUND_MS: u64 = 500;
+const AGENT_STEPS_PER_ROUND: usize = 16;
+const PLANS_PER_ROUND: usize = 8;
+/// A random request can be impossible, such as an install of the current release.
+const MAX_REQUEST_ATTEMPTS: usize = 100;
 
 impl World {
-    pub fn heal(&mut self) -> Result<(), Law> {
+    /// Ends all faults and waits for the cluster to converge. Users still abort removals meanwhile.
+    pub fn recover(&mut self) -> Result<(), Violation> {
         self.chaos = false;
-        self.cut.clear();
-        for (n, member) in self.members.iter_mut().enumerate() {
-            if n != self.leader {
-                member.step_down();
-            }
-        }
-        self.close_unserved();
+        self.partitions.clear();
+        self.retire_deposed_leaders();
         self.nodes
             .values_mut()
             .for_each(|node| node.machine.broken.clear());
-        self.unhold(self.leader);
-        self.fickle = true;
+        self.release_holds(self.leader);
+        self.users_abort = true;
         let converged = self.converge();
-        self.fickle = false;
+        self.users_abort = false;
         converged
     }
 
     /// Runs until every operation has ended and every node matches its spec.
-    pub fn converge(&mut self) -> Result<(), Law> {
-        for round in 1..=ROUNDS {
-            let late = self.truth.live_operations().any(Operation::is_past_return);
-            if self.fickle && self.rng.random_bool(if late { 0.3 } else { 0.01 }) {
+    pub fn converge(&mut self) -> Result<(), Violation> {
+        for round in 1..=MAX_ROUNDS {
+            // Abort most often when it is too late.
+            let is_too_late = self
+                .cluster
+                .live_operations()
+                .any(Operation::is_past_return);
+            let abort_chance = if is_too_late { 0.3 } else { 0.01 };
+            if self.users_abort && self.rng.random_bool(abort_chance) {
                 self.abort(self.leader);
             }
-            let busy = self.calm_round()?;
-            if !busy && self.truth.live_operations().next().is_none() && self.settled() {
-                return self.agree();
+            let did_work = self.run_round()?;
+            if !did_work && self.cluster.live_operations().next().is_none() && self.is_settled() {
+                return self.check_members_agree();
             }
-            if round.is_multiple_of(ATTENTION) {
-                self.attend();
+            if round.is_multiple_of(OPERATOR_INTERVAL) {
+                self.act_as_operator();
             }
-            if round.is_multiple_of(PATIENCE) {
-                // Users create entities of these plugins again and again. This blocks a removal, or the rollback of an
-                // install.
-                let live: Vec<_> = self
-                    .truth
-                    .live_operations()
-                    .map(|o| o.plugin.clone())
-                    .collect();
-                // A rollback that would drop a plugin waits until the plugin has no entity.
-                let stuck = self.nodes.values().any(|n| n.agent.record.rollback_due);
-                // A node that joined but could not load a plugin cannot reload either while the plugin has entities.
-                let lacks = |id: &NodeId, plugin: &PluginName| {
-                    let spec = node_spec(&self.truth, id).plugins.remove(plugin);
-                    let failed = |p: PluginSpec| {
-                        self.nodes[id]
-                            .agent
-                            .record
-                            .attempts
-                            .failure(plugin, p.grant)
-                            .is_some()
-                    };
-                    spec.is_some_and(failed)
-                };
-                let frozen: Vec<_> = in_use(&self.entities)
-                    .into_iter()
-                    .filter(|plugin| self.nodes.keys().any(|id| lacks(id, plugin)))
-                    .collect();
-                // A leaving node keeps a plugin while it has entities.
-                let leaving = self.truth.nodes.values().any(|n| n.leaving.is_some());
-                let stuck = stuck || leaving;
-                // No Kong starts while an entity exists of a plugin that no node should have. Its nodes may all be
-                // gone.
-                let plugins = self
-                    .truth
-                    .groups
-                    .get(&group())
-                    .map(|g| g.plugins.clone())
-                    .unwrap_or_default();
-                let unloadable =
-                    |plugin: &PluginName| frozen.contains(plugin) || !plugins.contains_key(plugin);
-                let in_the_way =
-                    |plugin: &PluginName| stuck || live.contains(plugin) || unloadable(plugin);
-                if self
-                    .truth
-                    .groups
-                    .get(&group())
-                    .is_some_and(|g| g.configs.heal)
-                    && self.entities.values().any(in_the_way)
-                {
-                    // Agents would create them again.
-                    let change = GroupChange::HealConfigs(false);
-                    self.say_of_group(self.leader, "drift treated in another way", change);
-                }
-                self.remove_by_hand(|_, plugin| in_the_way(plugin));
+            if round.is_multiple_of(CLEANUP_INTERVAL) {
+                self.delete_blocking_entities();
             }
         }
+        Err(Violation::new("converges", self.describe_stall()))
+    }
+
+    /// Deletes the entities that keep operations or nodes from making progress.
+    fn delete_blocking_entities(&mut self) {
+        let mut plugins = plugins_in_use(&self.entities);
+        plugins.retain(|plugin| self.has_blocking_entities(plugin));
+
+        let heals_drift = self
+            .cluster
+            .groups
+            .get(&group())
+            .is_some_and(|group| group.configs.heal);
+        if heals_drift && !plugins.is_empty() {
+            // Agents would create them again.
+            let change = GroupChange::HealConfigs(false);
+            self.change_group(self.leader, "drift treated in another way", change);
+        }
+        self.remove_by_hand(|_, plugin| plugins.contains(plugin));
+    }
+
+    fn has_blocking_entities(&self, plugin: &PluginName) -> bool {
+        // Users create entities again and again, which blocks a removal or an install's rollback.
+        let has_operation = self
+            .cluster
+            .live_operations()
+            .any(|operation| operation.plugin == *plugin);
+        // A rollback that would drop a plugin waits until the plugin has no entity.
+        let is_rollback_due = self
+            .nodes
+            .values()
+            .any(|node| node.agent.ledger.rollback_due);
+        // A leaving node keeps a plugin while it has entities.
+        let is_node_leaving = self
+            .cluster
+            .nodes
+            .values()
+            .any(|node| node.leaving.is_some());
+        // A node that joined but could not load a plugin cannot reload while that has entities.
+        let has_failed = self
+            .nodes
+            .keys()
+            .any(|id| self.has_failed_to_load(id, plugin));
+        // No Kong starts with an entity of a plugin that no node should have. The plugin's nodes
+        // may all be gone.
+        let is_installed = self
+            .cluster
+            .groups
+            .get(&group())
+            .is_some_and(|group| group.plugins.contains_key(plugin));
+        has_operation || is_rollback_due || is_node_leaving || has_failed || !is_installed
+    }
+
+    fn has_failed_to_load(&self, id: &NodeId, plugin: &PluginName) -> bool {
+        let attempts = &self.nodes[id].agent.ledger.attempts;
+        let spec = node_spec(&self.cluster, id).plugins.remove(plugin);
+        spec.is_some_and(|spec| attempts.failure(plugin, spec.grant).is_some())
+    }
+
+    /// Describes everything that is still open, for the message of a failed run.
+    fn describe_stall(&self) -> String {
         let live: Vec<_> = self
-            .truth
+            .cluster
             .live_operations()
             .map(|o| (o.id.clone(), o.kind, o.phase, o.cursor))
             .collect();
-        let differs: Vec<_> = self.nodes.keys().filter_map(|n| self.differs(n)).collect();
+        let mismatches: Vec<_> = self
+            .nodes
+            .keys()
+            .filter_map(|n| self.spec_mismatch(n))
+            .collect();
         let waiting = &self.members[self.leader].waiting;
-        let says = self.members[self.leader].inventory.with(|fleet| {
-            let each = fleet
-                .reports
-                .iter()
-                .flat_map(|(node, r)| r.status.plugins.iter().map(move |p| (node, p)));
-            let why = each.filter_map(|(node, (plugin, s))| {
-                Some(format!(
-                    "{node} {plugin} {}",
-                    s.waiting.as_ref().or(s.failure.as_ref())?.code
-                ))
-            });
-            why.collect::<Vec<_>>()
+        let node_reasons = self.members[self.leader].inventory.with(|fleet| {
+            let mut reasons = Vec::new();
+            for (node, report) in fleet.reports.iter() {
+                for (plugin, status) in report.status.plugins.iter() {
+                    if let Some(failure) = status.waiting.as_ref().or(status.failure.as_ref()) {
+                        reasons.push(format!("{node} {plugin} {}", failure.code));
+                    }
+                }
+            }
+            reasons
         });
-        let down = self
+        let down_nodes = self
             .nodes
             .iter()
-            .filter(|(_, n)| !n.machine.up)
+            .filter(|(_, n)| !n.machine.is_up)
             .map(|(id, n)| format!("{id}: {:?}", n.machine));
-        let down: Vec<_> = down.collect();
-        Err(Law::new(
-            "converges",
-            format!(
-                "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {says:?}, {differs:?}, down {down:?}",
-                self.unconfigured()
-            ),
-        ))
+        let down_nodes: Vec<_> = down_nodes.collect();
+        format!(
+            "{:?}, live {live:?}, waiting on {waiting:?}, nodes wait {node_reasons:?}, {mismatches:?}, \
+             down {down_nodes:?}",
+            self.config_mismatch()
+        )
     }
 
-    fn settled(&self) -> bool {
-        let known = |id: &NodeId| {
-            let record = self.truth.nodes.get(id);
-            record.is_some_and(|r| r.hold.is_none() && r.stays()) && !self.is_awaited(id)
-        };
+    fn is_settled(&self) -> bool {
         self.proposals.is_empty()
-            && self.unconfigured().is_none()
-            && self.truth.nodes.len() == self.nodes.len()
-            && self
-                .nodes
-                .keys()
-                .all(|n| known(n) && self.follows(n) && self.differs(n).is_none())
+            && self.config_mismatch().is_none()
+            && self.cluster.nodes.len() == self.nodes.len()
+            && self.nodes.keys().all(|id| self.is_node_settled(id))
     }
 
-    pub fn follows(&self, id: &NodeId) -> bool {
+    fn is_node_settled(&self, id: &NodeId) -> bool {
+        let record = self.cluster.nodes.get(id);
+        record.is_some_and(|record| record.hold.is_none() && record.stays())
+            && !self.is_awaited(id)
+            && self.has_current_spec(id)
+            && self.spec_mismatch(id).is_none()
+    }
+
+    pub fn has_current_spec(&self, id: &NodeId) -> bool {
         let process = self.nodes[id].agent.process.as_ref();
         process
-            .and_then(|p| p.record.spec.as_ref())
-            .is_some_and(|s| s.plugins == node_spec(&self.truth, id).plugins)
+            .and_then(|p| p.ledger.spec.as_ref())
+            .is_some_and(|s| s.plugins == node_spec(&self.cluster, id).plugins)
     }
 
     /// Lets all agents and members do their work and receive their messages. Returns whether there was any work.
-    pub fn calm_round(&mut self) -> Result<bool, Law> {
+    pub fn run_round(&mut self) -> Result<bool, Violation> {
         self.now = self.now.plus_ms(ROUND_MS);
         self.events += 1;
-        if self.pods.exist() {
-            self.tend_pods();
+        if self.pods.are_enabled() {
+            self.update_pods();
         }
-        let mut busy = false;
-        let used = in_use(&self.entities);
+
+        let agents_worked = self.run_agents()?;
+        self.deliver_all_to_members();
+        let leader_worked = self.run_leader()?;
+        self.send_specs(self.leader);
+        while !self.to_agents.is_empty() {
+            self.deliver_to_agent(0);
+            self.events += 1;
+        }
+        Ok(agents_worked || leader_worked)
+    }
+
+    /// Starts stopped Kongs, connects the agents and lets them work. Returns whether any had work.
+    fn run_agents(&mut self) -> Result<bool, Violation> {
+        let mut did_work = false;
+        let used = plugins_in_use(&self.entities);
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
         for id in &ids {
             if let Some(node) = self.nodes.get_mut(id) {
                 node.machine.end_short_requests();
-                if !node.machine.up {
+                if !node.machine.is_up {
                     node.machine.start(&used);
                 }
-                if !node.machine.up && node.session.is_some() && !node.machine.is_strange {
+                if !node.machine.is_up && node.session.is_some() && !node.machine.is_unaccepted {
                     // A Kong in a group with entities cannot start without their plugins. A rejected agent does not
                     // learn which these are.
-                    node.boot_gate(&node_spec(&self.truth, id));
+                    node.pass_boot_gate(&node_spec(&self.cluster, id));
                     node.machine.start(&used);
                 }
             }
             if self.nodes[id].session.is_none() {
                 self.connect(id, self.leader);
             }
-            for _ in 0..16 {
+            for _ in 0..AGENT_STEPS_PER_ROUND {
                 if !self.step_agent(id)? {
                     break;
                 }
                 self.events += 1;
-                busy = true;
+                did_work = true;
             }
         }
+        Ok(did_work)
+    }
+
+    fn deliver_all_to_members(&mut self) {
         let sessions: Vec<_> = self.streams.keys().copied().collect();
         for session in sessions {
             while self
@@ -207,78 +243,69 @@ impl World {
                 .get(&session)
                 .is_some_and(|s| !s.blocked && !s.queue.is_empty())
             {
-                self.deliver_up(session);
+                self.deliver_to_member(session);
                 self.events += 1;
             }
         }
-        for _ in 0..8 {
+    }
+
+    /// Commits proposals and plans new ones. Returns whether anything was committed.
+    fn run_leader(&mut self) -> Result<bool, Violation> {
+        let mut did_work = false;
+        for _ in 0..PLANS_PER_ROUND {
             while !self.proposals.is_empty() {
                 self.commit(0)?;
-                busy = true;
+                did_work = true;
             }
             if !self.plan(self.leader)? {
                 break;
             }
         }
-        if self.pods.exist() {
+        if self.pods.are_enabled() {
             let leader = &self.members[self.leader];
             leader
                 .inventory
                 .prune(&leader.state, leader.clock(self.now));
         }
-        self.serve(self.leader);
-        while !self.down.is_empty() {
-            self.deliver_down(0, false);
-            self.events += 1;
-        }
-        Ok(busy)
+        Ok(did_work)
     }
 
     /// Runs one more operation without faults, which must succeed.
-    pub fn serve_again(&mut self) -> Result<(), Law> {
-        if !self.nodes.values().any(|n| n.machine.admin) {
+    pub fn check_still_works(&mut self) -> Result<(), Violation> {
+        if !self.nodes.values().any(|n| n.machine.has_admin_api) {
             // The last node with an Admin API left at the very end.
-            self.join_as(true);
+            self.join_with_admin_api();
             self.converge()?;
         }
-        self.thaw();
-        let mut id = None;
-        for _ in 0..100 {
-            id = self.request(self.leader);
-            if id.is_some() {
-                break;
-            }
-        }
+        self.delete_entities_of_missing_plugins();
+        let id = (0..MAX_REQUEST_ATTEMPTS).find_map(|_| self.request(self.leader));
         let Some(id) = id else {
-            return Err(Law::new("serves", "no request was possible".into()));
+            return Err(Violation::new("serves", "no request was possible".into()));
         };
         self.commit(0)?;
         self.converge()?;
-        let phase = self.truth.operations.get(&id).map(|o| o.phase);
+        let phase = self.cluster.operations.get(&id).map(|o| o.phase);
         if phase == Some(Phase::Succeeded) {
             return Ok(());
         }
-        Err(Law::new(
+        Err(Violation::new(
             "serves",
             format!(
                 "{id} ended as {phase:?}: {:?}",
-                self.truth.operations.get(&id).map(|o| &o.error)
+                self.cluster.operations.get(&id).map(|o| &o.error)
             ),
         ))
     }
 
     /// Deletes entities of plugins that some node does not run, because such a node accepts no change. It could not
     /// load the plugin when it joined, or the plugin was not installed on it.
-    fn thaw(&mut self) {
-        let runs_everywhere = |p: &PluginName| {
+    fn delete_entities_of_missing_plugins(&mut self) {
+        let mut plugins = plugins_in_use(&self.entities);
+        plugins.retain(|plugin| {
             self.nodes
                 .values()
-                .all(|n| n.machine.loaded.contains_key(p))
-        };
-        let frozen: Vec<_> = in_use(&self.entities)
-            .into_iter()
-            .filter(|p| !runs_everywhere(p))
-            .collect();
-        self.remove_by_hand(|_, plugin| frozen.contains(plugin));
+                .any(|node| !node.machine.loaded.contains_key(plugin))
+        });
+        self.remove_by_hand(|_, plugin| plugins.contains(plugin));
     }
 }

@@ -1,15 +1,19 @@
-//! Random events, some of them faults.
+//! The first phase of a schedule: random events, some of them faults.
+//!
+//! [`World::random_event`] draws one event. The width of its range in the `match` is its weight. Adding or
+//! reordering a random draw changes every schedule, including those of the recorded seeds.
 
 use kctl_control_plane::state::operation::{Operation, OperationKind};
 use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 
-use super::laws::Law;
+use super::agent::plugins_in_use;
+use super::laws::Violation;
 use super::requests::{PLUGINS, digest, plugin};
-use super::world::{Node, World};
+use super::world::{MAX_NODES, MEMBERS, World};
 
 /// Faults that must happen in a large number of schedules; otherwise the test proves nothing.
-pub const WANTED: [&str; 53] = [
+pub const REQUIRED_FAULTS: [&str; 53] = [
     "stream cut",
     "spec duplicated",
     "spec reordered",
@@ -65,13 +69,22 @@ pub const WANTED: [&str; 53] = [
     "drift treated in another way",
 ];
 
+/// How a leader loses its role.
+#[derive(Clone, Copy)]
+enum LeaderLoss {
+    Crashed,
+    /// It keeps acting as the leader for a while.
+    Deposed,
+}
+
 impl World {
-    pub fn anybody(&mut self) -> NodeId {
-        let n = self.rng.random_range(0..self.nodes.len());
-        self.nodes.keys().nth(n).cloned().unwrap()
+    pub fn random_node(&mut self) -> NodeId {
+        let index = self.rng.random_range(0..self.nodes.len());
+        self.nodes.keys().nth(index).cloned().unwrap()
     }
 
-    pub fn event(&mut self) -> Result<(), Law> {
+    /// Advances the clock, and lets one random thing happen.
+    pub fn random_event(&mut self) -> Result<(), Violation> {
         self.events += 1;
         let ms = if self.rng.random_bool(0.02) {
             3_000
@@ -79,92 +92,110 @@ impl World {
             self.rng.random_range(0..120)
         };
         self.now = self.now.plus_ms(ms);
-        if self.pods.exist() && self.churn()? {
+        if self.pods.are_enabled() && self.churn_pods()? {
             return Ok(());
         }
         if self.nodes.is_empty() {
             // The last nodes left because of a decision that was made when there were more.
             self.join();
         }
-        if self.configures && self.dice.random_bool(0.03) {
+        if self.configures && self.config_rng.random_bool(0.03) {
             let member = self.leader;
-            if self.dice.random_bool(0.6) {
-                self.configure(member)
+            if self.config_rng.random_bool(0.6) {
+                self.change_config(member)
             } else {
-                self.meddle()
+                self.change_config_by_hand()
             }
         }
+
         match self.rng.random_range(0..1000) {
-            0..315 => {
-                let id = self.anybody();
-                if self.nodes[&id].session.is_none() {
-                    let member = if self.rng.random_bool(0.6) {
-                        self.leader
-                    } else {
-                        self.rng.random_range(0..3)
-                    };
-                    if !self.cut.contains(&(id.clone(), member)) {
-                        self.connect(&id, member);
-                    }
-                }
-                for _ in 0..self.rng.random_range(1..4) {
-                    if !self.step_agent(&id)? {
-                        break;
-                    }
-                }
-            }
+            0..315 => self.run_random_agent()?,
             315..330 => {
-                let member = self.somebody_leading();
-                self.maintenance(member)?;
+                let member = self.random_acting_leader();
+                self.random_maintenance(member)?;
             }
-            330..560 => self.some_up(),
-            560..730 => self.some_down(),
+            330..560 => self.deliver_some_to_member(),
+            560..730 => self.deliver_one_to_agent(),
             730..840 => {
-                let member = self.somebody_leading();
+                let member = self.random_acting_leader();
                 self.plan(member)?;
-                self.serve(member);
+                self.send_specs(member);
             }
-            840..930 if !self.proposals.is_empty() => {
-                let index = if self.rng.random_bool(0.8) {
-                    0
-                } else {
-                    self.rng.random_range(0..self.proposals.len())
-                };
-                self.commit(index)?;
-            }
-            930..955 => {
-                let member = self.somebody_leading();
-                // Abort most often when it is too late.
-                let late = self.truth.live_operations().any(Operation::is_past_return);
-                if self.rng.random_bool(if late { 0.9 } else { 0.3 }) && self.abort(member) {
-                    return Ok(());
-                }
-                if self.request(member).is_some() {
-                    self.count("requested");
-                }
-            }
+            840..930 if !self.proposals.is_empty() => self.commit_random_proposal()?,
+            930..955 => self.request_or_abort(),
             955..965 => {
-                let member = self.rng.random_range(0..3);
-                let upto = self.log.len();
-                self.members[member].catch_up(&self.log, upto);
+                let member = self.random_member();
+                self.members[member].catch_up(&self.log);
             }
-            965..970 => {
-                let id = self.anybody();
-                if let Some(node) = self.nodes.get_mut(&id)
-                    && !node.machine.old.is_empty()
-                {
-                    node.machine.old.remove(0);
-                }
-            }
+            965..970 => self.end_oldest_workers(),
             970..977 => self.create_entity(),
-            977.. => self.fault()?,
+            977.. => self.inject_fault()?,
             _ => {}
         }
         Ok(())
     }
 
-    fn somebody_leading(&mut self) -> usize {
-        let member = self.rng.random_range(0..3);
+    fn run_random_agent(&mut self) -> Result<(), Violation> {
+        let id = self.random_node();
+        if self.nodes[&id].session.is_none() {
+            let member = if self.rng.random_bool(0.6) {
+                self.leader
+            } else {
+                self.random_member()
+            };
+            if !self.partitions.contains(&(id.clone(), member)) {
+                self.connect(&id, member);
+            }
+        }
+        for _ in 0..self.rng.random_range(1..4) {
+            if !self.step_agent(&id)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits a proposal, usually the oldest.
+    fn commit_random_proposal(&mut self) -> Result<(), Violation> {
+        let index = if self.rng.random_bool(0.8) {
+            0
+        } else {
+            self.rng.random_range(0..self.proposals.len())
+        };
+        self.commit(index)
+    }
+
+    fn request_or_abort(&mut self) {
+        let member = self.random_acting_leader();
+        // Abort most often when it is too late.
+        let is_too_late = self
+            .cluster
+            .live_operations()
+            .any(Operation::is_past_return);
+        let abort_chance = if is_too_late { 0.9 } else { 0.3 };
+        if self.rng.random_bool(abort_chance) && self.abort(member) {
+            return;
+        }
+        if self.request(member).is_some() {
+            self.count("requested");
+        }
+    }
+
+    fn end_oldest_workers(&mut self) {
+        let id = self.random_node();
+        let old_sets = &mut self.node_mut(&id).machine.old_workers;
+        if !old_sets.is_empty() {
+            old_sets.remove(0);
+        }
+    }
+
+    pub fn random_member(&mut self) -> usize {
+        self.rng.random_range(0..MEMBERS)
+    }
+
+    /// A member that believes that it leads: the leader, or a deposed one.
+    fn random_acting_leader(&mut self) -> usize {
+        let member = self.random_member();
         if self.members[member].leads {
             member
         } else {
@@ -172,142 +203,97 @@ impl World {
         }
     }
 
-    fn some_up(&mut self) {
+    fn deliver_some_to_member(&mut self) {
         let ready: Vec<u64> = self
             .streams
             .iter()
-            .filter(|(_, s)| {
-                !s.blocked && !s.queue.is_empty() && !self.cut.contains(&(s.who.node.clone(), s.to))
+            .filter(|(_, stream)| {
+                !stream.blocked
+                    && !stream.queue.is_empty()
+                    && !self
+                        .partitions
+                        .contains(&(stream.sender.node.clone(), stream.to))
             })
             .map(|(id, _)| *id)
             .collect();
         if !ready.is_empty() {
             let session = ready[self.rng.random_range(0..ready.len())];
             for _ in 0..self.rng.random_range(1..4) {
-                self.deliver_up(session);
+                self.deliver_to_member(session);
             }
         }
     }
 
-    fn some_down(&mut self) {
-        if self.down.is_empty() {
+    fn deliver_one_to_agent(&mut self) {
+        if self.to_agents.is_empty() {
             return;
         }
-        let any = self.rng.random_range(0..self.down.len());
-        let index = if self.rng.random_bool(0.7) { 0 } else { any };
-        let (id, session, _) = &self.down[index];
-        let member = self.streams.get(session).map(|s| s.to);
-        if member.is_some_and(|m| self.cut.contains(&(id.clone(), m))) {
+        let random_index = self.rng.random_range(0..self.to_agents.len());
+        let index = if self.rng.random_bool(0.7) {
+            0
+        } else {
+            random_index
+        };
+        let envelope = &self.to_agents[index];
+        if let Some(stream) = self.streams.get(&envelope.session)
+            && self
+                .partitions
+                .contains(&(envelope.node.clone(), stream.to))
+        {
             return;
         }
-        let keep = self.rng.random_bool(0.1);
+
         if index > 0 {
             self.count("spec reordered");
         }
-        if keep {
+        if self.rng.random_bool(0.1) {
             self.count("spec duplicated");
+            self.deliver_copy_of_spec(index);
+        } else {
+            self.deliver_to_agent(index);
         }
-        self.deliver_down(index, keep);
     }
 
-    fn fault(&mut self) -> Result<(), Law> {
-        let id = self.anybody();
+    fn inject_fault(&mut self) -> Result<(), Violation> {
+        let id = self.random_node();
         match self.rng.random_range(0..17) {
-            0 => {
-                if let Some((session, _)) = self.nodes[&id].session {
-                    self.count("stream cut");
-                    // Messages on the way can still arrive, or not.
-                    if self.rng.random_bool(0.5) {
-                        self.hang_up(session);
-                    } else if let Some(node) = self.nodes.get_mut(&id) {
-                        node.session = None;
-                    }
-                }
-            }
+            0 => self.cut_stream(&id),
             1 => {
-                let member = self.rng.random_range(0..3);
+                let member = self.random_member();
                 self.count("partition");
-                self.cut.insert((id, member));
+                self.partitions.insert((id, member));
             }
-            2 | 3 => self.cut.clear(),
-            4 => self.elect("leader crashed", false)?,
-            5 => self.elect("leader deposed unawares", true)?,
-            6 => {
-                let leader = self.leader;
-                for (n, member) in self.members.iter_mut().enumerate() {
-                    if n != leader {
-                        member.step_down();
-                    }
-                }
-                self.close_unserved();
-            }
+            2 | 3 => self.partitions.clear(),
+            4 => self.elect(LeaderLoss::Crashed)?,
+            5 => self.elect(LeaderLoss::Deposed)?,
+            6 => self.retire_deposed_leaders(),
             7 if !self.proposals.is_empty() => {
                 self.count("proposal lost");
                 let index = self.rng.random_range(0..self.proposals.len());
-                self.lose(index);
+                self.lose_proposal(index);
             }
             8 | 9 => {
                 self.count("agent killed");
-                if let Some(node) = self.nodes.get_mut(&id) {
-                    node.agent.process = None;
-                    node.agent.start();
-                    node.session = None;
-                }
+                let node = self.node_mut(&id);
+                node.agent.start();
+                node.session = None;
             }
-            10 if self.nodes.len() < 4 => {
+            10 if self.nodes.len() < MAX_NODES => {
                 self.count("node joined");
                 self.join();
             }
             11 | 12 => self.create_entity(),
             13 => {
-                let member = self.rng.random_range(0..3);
+                let member = self.random_member();
                 self.count("clock jumped");
-                self.ghost.churn.doubt_leases(self.now);
+                self.checker.churn.suspend_lease_check(self.now);
                 self.members[member].ahead_ms = self.rng.random_range(0..40_000);
             }
-            14 => {
-                let used = super::agent::in_use(&self.entities);
-                let Some(node) = self.nodes.get_mut(&id) else {
-                    return Ok(());
-                };
-                if node.machine.up {
-                    node.machine.stop();
-                    self.count("Kong stopped");
-                } else {
-                    node.machine.start(&used);
-                }
-            }
+            14 => self.stop_or_start_kong(&id),
             15 => {
-                let used = super::agent::in_use(&self.entities);
-                self.nodes
-                    .values_mut()
-                    .filter(|n| !n.machine.up)
-                    .for_each(|n| n.machine.start(&used));
+                self.start_stopped_kongs();
                 if self.rng.random_bool(0.3) {
-                    let name = plugin(self.rng.random_range(0..PLUGINS.len()));
-                    let version = self.rng.random_range(1..=3);
-                    let digest = digest(&name, version);
-                    let Some(node) = self.nodes.get_mut(&id) else {
-                        return Ok(());
-                    };
-                    // A release that runs does not break by itself.
-                    let runs = |m: &super::machine::Machine| {
-                        m.loaded
-                            .get(&name)
-                            .is_some_and(|l| l.as_ref().is_some_and(|p| p.digest == digest))
-                    };
-                    if !runs(&node.machine)
-                        && node
-                            .agent
-                            .record
-                            .proven
-                            .listed
-                            .get(&name)
-                            .is_none_or(|r| r.digest != digest)
-                    {
-                        node.machine.broken.insert(digest);
-                        self.count("release broken on a node");
-                    }
+                    self.break_release(&id);
                 }
             }
             16 if self.rng.random_bool(0.5) => {
@@ -329,78 +315,140 @@ impl World {
         Ok(())
     }
 
+    fn cut_stream(&mut self, id: &NodeId) {
+        let Some(session) = self.nodes[id].session else {
+            return;
+        };
+        self.count("stream cut");
+        // Messages on the way can still arrive, or not.
+        if self.rng.random_bool(0.5) {
+            self.close_stream(session.id);
+        } else {
+            self.node_mut(id).session = None;
+        }
+    }
+
+    fn stop_or_start_kong(&mut self, id: &NodeId) {
+        let used = plugins_in_use(&self.entities);
+        let machine = &mut self.node_mut(id).machine;
+        if machine.is_up {
+            machine.stop();
+            self.count("Kong stopped");
+        } else {
+            machine.start(&used);
+        }
+    }
+
+    fn start_stopped_kongs(&mut self) {
+        let used = plugins_in_use(&self.entities);
+        for node in self.nodes.values_mut().filter(|node| !node.machine.is_up) {
+            node.machine.start(&used);
+        }
+    }
+
+    /// Makes a random release fail to load on this node.
+    fn break_release(&mut self, id: &NodeId) {
+        let name = plugin(self.rng.random_range(0..PLUGINS.len()));
+        let digest = digest(&name, self.rng.random_range(1..=3));
+        let node = self.node_mut(id);
+
+        // A release that runs does not break by itself.
+        let loaded = node.machine.loaded.get(&name).and_then(Option::as_ref);
+        let proven = node.agent.ledger.proven.listed.get(&name);
+        if loaded.is_some_and(|placement| placement.digest == digest)
+            || proven.is_some_and(|release| release.digest == digest)
+        {
+            return;
+        }
+        node.machine.broken.insert(digest);
+        self.count("release broken on a node");
+    }
+
     /// Creates an entity through a node that has loaded the plugin, preferably of a plugin that is being removed.
     fn create_entity(&mut self) {
-        let live = self
-            .truth
+        let being_removed = self
+            .cluster
             .live_operations()
-            .filter(|o| o.kind == OperationKind::Remove);
-        let removed: Vec<_> = live
-            .filter(|o| o.cursor > 0)
-            .map(|o| o.plugin.clone())
-            .collect();
-        let any = plugin(self.rng.random_range(0..PLUGINS.len()));
-        let name = removed
-            .into_iter()
-            .next()
-            .filter(|_| self.rng.random_bool(0.8))
-            .unwrap_or(any);
-        // Users configure nothing through a node that has left the cluster or is leaving it.
-        let takes = |(id, n): (&NodeId, &Node)| {
-            let m = &n.machine;
-            let stays = self.truth.stays(id) && !m.is_strange;
-            stays && m.admin && m.up && m.loaded.contains_key(&name)
+            .find(|operation| operation.kind == OperationKind::Remove && operation.cursor > 0)
+            .map(|removal| removal.plugin.clone());
+        let random_plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
+        let name = match being_removed {
+            Some(name) if self.rng.random_bool(0.8) => name,
+            _ => random_plugin,
         };
-        if self.nodes.iter().any(takes) {
-            let serial = self.serial();
+
+        let is_accepted = self.nodes.iter().any(|(id, node)| {
+            let machine = &node.machine;
+            // Users configure nothing through a node that has left the cluster or is leaving it.
+            let stays = self.cluster.stays(id) && !machine.is_unaccepted;
+            stays && machine.has_admin_api && machine.is_up && machine.loaded.contains_key(&name)
+        });
+        if is_accepted {
+            let serial = self.next_serial();
             self.count("entity created");
-            self.say(|| format!("entity e{serial} of {name}"));
+            self.add_trace(|| format!("entity e{serial} of {name}"));
             self.entities.insert(format!("e{serial}"), name);
         }
     }
 
-    pub fn lose(&mut self, index: usize) {
+    pub fn lose_proposal(&mut self, index: usize) {
         let proposal = self.proposals.remove(index);
         let member = &mut self.members[proposal.from];
         if member.planning == Some(proposal.id) {
             member.planning = None;
         }
-        if let Some((who, ..)) = proposal.then {
-            self.hang_up(who.session);
+        if let Some(report) = proposal.waiting_report {
+            self.close_stream(report.sender.session);
         }
     }
 
-    fn elect(&mut self, how: &'static str, unawares: bool) -> Result<(), Law> {
-        self.count(how);
+    /// Makes another member the leader. It must reach the same state from the same log (I10).
+    fn elect(&mut self, loss: LeaderLoss) -> Result<(), Violation> {
         let former = self.leader;
-        self.leader = (former + self.rng.random_range(1..3)) % 3;
-        if unawares {
-            self.members[former].deposed_at.get_or_insert(self.now);
-        } else {
-            self.members[former].step_down();
+        match loss {
+            LeaderLoss::Crashed => {
+                self.count("leader crashed");
+                self.members[former].step_down();
+            }
+            LeaderLoss::Deposed => {
+                self.count("leader deposed unawares");
+                self.members[former].deposed_at.get_or_insert(self.now);
+            }
         }
-        let upto = self.log.len();
-        let now = self.now;
-        let leader = self.leader;
-        self.members[leader].catch_up(&self.log, upto);
-        if self.members[leader].state != self.truth {
-            return Err(Law::new(
+
+        let leader = (former + self.rng.random_range(1..MEMBERS)) % MEMBERS;
+        self.leader = leader;
+        self.members[leader].catch_up(&self.log);
+        if self.members[leader].state != self.cluster {
+            return Err(Violation::new(
                 "I10",
                 format!("member {leader} has another state"),
             ));
         }
-        self.members[leader].lead(now);
-        self.close_unserved();
+        self.members[leader].lead(self.now);
+        self.close_streams_to_followers();
         Ok(())
     }
 
-    pub fn close_unserved(&mut self) {
-        let gone: Vec<u64> = self
+    /// Lets every deposed leader notice that it no longer leads.
+    pub fn retire_deposed_leaders(&mut self) {
+        for (index, member) in self.members.iter_mut().enumerate() {
+            if index != self.leader {
+                member.step_down();
+            }
+        }
+        self.close_streams_to_followers();
+    }
+
+    fn close_streams_to_followers(&mut self) {
+        let sessions: Vec<u64> = self
             .streams
             .iter()
-            .filter(|(_, s)| !self.members[s.to].leads)
+            .filter(|(_, stream)| !self.members[stream.to].leads)
             .map(|(id, _)| *id)
             .collect();
-        gone.into_iter().for_each(|session| self.hang_up(session));
+        sessions
+            .into_iter()
+            .for_each(|session| self.close_stream(session));
     }
 }

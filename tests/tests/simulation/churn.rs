@@ -1,4 +1,5 @@
-//! Invariants of ephemeral nodes. They rest on the commands that were accepted, not on what operations remember.
+//! Checks the invariants of ephemeral nodes. The checks keep their own record of accepted commands,
+//! and do not trust what operations remember.
 //!
 //! - **Proof** No wave of an install passes unless a node that is still there has proved the release. While nodes wait in
 //!   later waves, that node belongs to the wave itself.
@@ -6,30 +7,30 @@
 //! - **Goodbye** A goodbye, or a decision about silence, removes no later start and no other installation.
 //! - **Task** An agent that takes over a name gets no task while the former agent may work on one.
 //!
-//! `calm.rs` checks that operations end without a person who attests or approves, and that a node which returns has exactly
+//! `recovery.rs` checks that operations end without a person who attests or approves, and that a node which returns has exactly
 //! the group's plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_control_plane::rollout::detach::LEASE_MS;
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use kctl_control_plane::state::operation::{Operation, Phase, Step, StepKind, Verdict};
+use kctl_control_plane::state::operation::{Operation, Phase, StepKind, Verdict};
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
-use super::applier::MARGIN_MS;
-use super::control::LEASE;
-use super::laws::{Judged, Seen, hold};
+use super::applier::LEASE_MARGIN_MS;
+use super::laws::{CheckResult, Snapshot, require};
 use super::pods::is_pod;
 use super::world::Node;
 
 /// What was observed of ephemeral nodes so far.
 #[derive(Debug, Default)]
-pub struct Churn {
-    /// The registered start of each one.
+pub struct ChurnChecker {
+    /// The registered start of each ephemeral node's agent.
     starts: BTreeMap<NodeId, AgentStart>,
-    /// How often each start has arrived.
+    /// How often each start (nonce and boot number) has arrived.
     arrivals: BTreeMap<(String, u64), u32>,
     /// The steps in which each node enabled or purged a plugin since it arrived.
     proofs: BTreeMap<NodeId, BTreeSet<(OperationId, usize)>>,
@@ -39,12 +40,12 @@ pub struct Churn {
     unsure_until: Timestamp,
 }
 
-impl Churn {
+impl ChurnChecker {
     /// Checks a command that was accepted.
-    pub fn accepted(&mut self, command: &Command, seen: &Seen<'_>) -> Judged {
-        let operations = &seen.truth.operations;
+    pub fn check_command(&mut self, command: &Command, snapshot: &Snapshot<'_>) -> CheckResult {
+        let operations = &snapshot.cluster.operations;
         match command {
-            Command::ChangeEphemeral { node, change } => self.changed(node, change)?,
+            Command::ChangeEphemeral { node, change } => self.check_change(node, change)?,
             Command::RegisterNode {
                 node, nonce, boot, ..
             } if is_pod(node) => {
@@ -61,15 +62,15 @@ impl Churn {
                 step,
                 verdicts,
                 ..
-            } if matches!(
-                operations[operation].steps[*step].kind,
-                StepKind::Enable | StepKind::Purge
-            ) =>
-            {
-                for (node, _) in verdicts
+            } => {
+                let kind = operations[operation].steps[*step].kind;
+                if !matches!(kind, StepKind::Enable | StepKind::Purge) {
+                    return Ok(());
+                }
+                let verified = verdicts
                     .iter()
-                    .filter(|(_, verdict)| **verdict == Verdict::Verified)
-                {
+                    .filter(|(_, verdict)| **verdict == Verdict::Verified);
+                for (node, _) in verified {
                     self.proofs
                         .entry(node.clone())
                         .or_default()
@@ -78,20 +79,21 @@ impl Churn {
             }
             Command::AdvanceCursor {
                 operation, from, ..
-            } => self.passed(&operations[operation], *from, seen)?,
+            } => self.check_wave(&operations[operation], *from, snapshot)?,
             Command::FinishOperation {
                 operation,
                 phase: Phase::Succeeded,
                 ..
             } => {
-                self.succeeded(&operations[operation], seen)?;
+                self.check_success(&operations[operation], snapshot)?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn changed(&mut self, node: &NodeId, change: &EphemeralChange) -> Judged {
+    /// Records an arrival, or checks the invariant "Goodbye" for a departure.
+    fn check_change(&mut self, node: &NodeId, change: &EphemeralChange) -> CheckResult {
         let start = match change {
             EphemeralChange::Arrive {
                 agent: EphemeralAgent { start, .. },
@@ -112,11 +114,12 @@ impl Churn {
             }
         };
 
-        let known = self.starts.get(node);
-        let is_meant =
-            known.is_some_and(|known| known.nonce == start.nonce && known.boot <= start.boot);
-        hold("Goodbye", is_meant, || {
-            format!("the end of {start:?} removed {known:?} of {node}")
+        let registered = self.starts.get(node);
+        let is_same_start = registered.is_some_and(|registered| {
+            registered.nonce == start.nonce && registered.boot <= start.boot
+        });
+        require("Goodbye", is_same_start, || {
+            format!("the end of {start:?} removed {registered:?} of {node}")
         })
     }
 
@@ -128,7 +131,7 @@ impl Churn {
     }
 
     /// The steps of the operation that the node has proved.
-    fn proved(&self, node: &NodeId, operation: &Operation) -> impl Iterator<Item = usize> {
+    fn proven_steps(&self, node: &NodeId, operation: &Operation) -> impl Iterator<Item = usize> {
         self.proofs
             .get(node)
             .into_iter()
@@ -137,21 +140,28 @@ impl Churn {
             .map(|(_, step)| *step)
     }
 
-    fn passed(&self, operation: &Operation, from: usize, seen: &Seen<'_>) -> Judged {
+    /// Checks the invariant "Proof" for a wave that has passed.
+    fn check_wave(
+        &self,
+        operation: &Operation,
+        from: usize,
+        snapshot: &Snapshot<'_>,
+    ) -> CheckResult {
         let wave = &operation.steps[from];
         if wave.kind != StepKind::Enable || operation.churn.is_none() {
             return Ok(());
         }
 
-        let is_open = |step: &Step| step.open_nodes().next().is_some();
-        let others_wait = operation.steps[from + 1..].iter().any(is_open);
-        let there = seen
-            .truth
+        let others_wait = operation.steps[from + 1..]
+            .iter()
+            .any(|step| step.open_nodes().next().is_some());
+        let present_nodes = snapshot
+            .cluster
             .nodes
             .iter()
             .filter(|(_, record)| record.silent_since().is_none());
-        let mut proofs = there.flat_map(|(node, _)| self.proved(node, operation));
-        hold(
+        let mut proofs = present_nodes.flat_map(|(node, _)| self.proven_steps(node, operation));
+        require(
             "Proof",
             proofs.any(|step| step == from || !others_wait),
             || {
@@ -163,7 +173,8 @@ impl Churn {
         )
     }
 
-    fn succeeded(&self, operation: &Operation, seen: &Seen<'_>) -> Judged {
+    /// Checks the invariant "Named" for an operation that has succeeded.
+    fn check_success(&self, operation: &Operation, snapshot: &Snapshot<'_>) -> CheckResult {
         let mut named = operation.unserved();
         named.extend(
             operation
@@ -171,38 +182,43 @@ impl Churn {
                 .iter()
                 .flat_map(|churn| churn.absent.clone()),
         );
-        let silent = seen
-            .truth
+        let silent = snapshot
+            .cluster
             .nodes
             .iter()
             .filter(|(_, record)| record.silent_since().is_some());
         let mut missed = silent
             .map(|(node, _)| node)
-            .filter(|node| self.proved(node, operation).next().is_none());
+            .filter(|node| self.proven_steps(node, operation).next().is_none());
         let unnamed = missed.find(|node| !named.contains(*node));
-        hold("Named", unnamed.is_none(), || {
+        require("Named", unnamed.is_none(), || {
             format!("{} succeeded and does not name {unnamed:?}", operation.id)
         })
     }
 
-    /// Another agent takes the name while this one runs.
-    pub fn displaced(&mut self, id: &NodeId, former: &Node) {
+    /// Notes that another agent takes the name of `former`, which is still running.
+    pub fn note_replacement(&mut self, id: &NodeId, former: &Node) {
         if let Some(until) = leased_until(former) {
             self.displaced.insert(id.clone(), until);
         }
     }
 
-    /// Leases assume that no clock jumps, and that Raft commits nothing of a deposed leader.
-    pub fn doubt_leases(&mut self, now: Timestamp) {
-        self.unsure_until = now.plus_ms(LEASE);
+    /// Suspends the invariant "Task" for the length of a lease. Leases assume that no clock jumps,
+    /// and that Raft commits nothing of a deposed leader.
+    pub fn suspend_lease_check(&mut self, now: Timestamp) {
+        self.unsure_until = now.plus_ms(LEASE_MS);
     }
 
-    /// Checks an agent after one of its steps.
-    pub fn works(&self, id: &NodeId, node: &Node, now: Timestamp) -> Judged {
-        let works =
-            |until: Option<Timestamp>| until.is_some_and(|until| now.plus_ms(MARGIN_MS) < until);
-        let both = works(self.displaced.get(id).copied()) && works(leased_until(node));
-        hold("Task", !both || now < self.unsure_until, || {
+    /// Checks the invariant "Task" after a step of an agent.
+    pub fn check_single_writer(&self, id: &NodeId, node: &Node, now: Timestamp) -> CheckResult {
+        let request_end = now.plus_ms(LEASE_MARGIN_MS);
+        let former_writes = self
+            .displaced
+            .get(id)
+            .is_some_and(|until| request_end < *until);
+        let both_write =
+            former_writes && leased_until(node).is_some_and(|until| request_end < until);
+        require("Task", !both_write || now < self.unsure_until, || {
             format!("two agents work as {id}")
         })
     }
@@ -211,7 +227,7 @@ impl Churn {
 /// Until when the agent may write to Kong's database, if it has a task that writes.
 fn leased_until(node: &Node) -> Option<Timestamp> {
     let process = node.agent.process.as_ref()?;
-    let spec = process.record.spec.as_ref()?;
+    let spec = process.ledger.spec.as_ref()?;
     let writes = spec.configs.is_some() || spec.task.as_ref().is_some_and(|task| !task.scan_only);
     writes.then_some(process.lease_until)
 }

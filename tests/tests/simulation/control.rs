@@ -1,4 +1,4 @@
-//! The control plane: one log, a leader, members that apply the log at their own pace, and former leaders that still
+//! The simulated control plane: one log, a leader, members that apply the log at their own pace, and former leaders that still
 //! believe that they lead.
 //!
 //! Consensus is openraft's and is tested elsewhere. Here the log always works, but entries can arrive late, from a
@@ -9,19 +9,25 @@ use std::collections::BTreeMap;
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::inventory::{Inventory, SessionHandle};
 use kctl_control_plane::rollout;
-use kctl_control_plane::rollout::detach::LEASE_MS;
 use kctl_control_plane::rollout::ephemeral::{Arrival, Newcomer, arrival};
 use kctl_control_plane::rollout::fleet::{RejectReason, RejectedAgent, stranger};
 use kctl_control_plane::state::ephemeral::EphemeralAgent;
+use kctl_control_plane::state::operation::Verdict;
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply, presented};
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::NodeStatus;
+use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
 
-use super::laws::Law;
+use super::laws::Violation;
 
+/// How long a former leader renews leases. It loses its majority before another member leads, and
+/// notices that within an election timeout.
+const DEPOSITION_NOTICE_MS: u64 = 2_000;
+
+/// A member of the control plane, with the product's own state and inventory.
 #[derive(Debug)]
 pub struct Member {
+    /// The number of log entries that it has applied.
     pub applied: usize,
     pub state: ClusterState,
     pub inventory: Inventory,
@@ -31,34 +37,56 @@ pub struct Member {
     pub deposed_at: Option<Timestamp>,
     /// How far its clock is ahead.
     pub ahead_ms: u64,
-    pub sessions: BTreeMap<NodeId, Served>,
+    pub sessions: BTreeMap<NodeId, ServerSession>,
     /// The proposal that its planner waits for.
     pub planning: Option<u64>,
     /// The agent start that each node's newest report comes from.
-    pub heard: BTreeMap<NodeId, u64>,
+    pub reported_boots: BTreeMap<NodeId, u64>,
     /// Specs may have changed, or a new node needs one.
-    unserved: bool,
+    has_unsent_specs: bool,
     /// What operations waited for in the last plan.
     pub waiting: Vec<String>,
 }
 
 /// A stream from the server's side.
 #[derive(Debug)]
-pub struct Served {
+pub struct ServerSession {
     pub session: u64,
-    pub ticket: SessionHandle,
-    pub sent: String,
+    pub handle: SessionHandle,
+    /// The hash of the spec that was sent last.
+    pub sent_hash: String,
 }
 
+/// The agent at the other end of a stream.
 #[derive(Clone, Debug)]
-pub struct Who {
+pub struct AgentIdentity {
     pub node: NodeId,
     pub session: u64,
+    /// Identifies the installation of the agent.
     pub nonce: String,
+    /// Counts the starts of that installation.
     pub boot: u64,
     pub ephemeral: Option<EphemeralAgent>,
 }
 
+/// A status that an agent has sent.
+#[derive(Clone, Debug)]
+pub struct StatusReport {
+    pub sender: AgentIdentity,
+    /// Whether it is the first message of its stream.
+    pub is_hello: bool,
+    pub status: NodeStatus,
+}
+
+/// A spec that a member has to send.
+pub struct SpecUpdate {
+    pub node: NodeId,
+    pub session: u64,
+    /// `None` if the node has gone or is silent, so that its stream must be closed.
+    pub spec: Option<NodeSpec>,
+}
+
+/// Commands that a member has proposed, and that are not committed yet.
 #[derive(Clone, Debug)]
 pub struct Proposal {
     pub id: u64,
@@ -66,7 +94,7 @@ pub struct Proposal {
     pub at: Timestamp,
     pub commands: Vec<Command>,
     /// The report that waits for the registration of its node.
-    pub then: Option<(Who, bool, NodeStatus)>,
+    pub waiting_report: Option<StatusReport>,
 }
 
 pub struct Entry {
@@ -74,6 +102,7 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
+/// The only group of the simulation.
 pub fn group() -> GroupName {
     GroupName::parse("default").unwrap()
 }
@@ -89,8 +118,8 @@ impl Member {
             ahead_ms: 0,
             sessions: BTreeMap::new(),
             planning: None,
-            heard: BTreeMap::new(),
-            unserved: true,
+            reported_boots: BTreeMap::new(),
+            has_unsent_specs: true,
             waiting: Vec::new(),
         }
     }
@@ -99,12 +128,13 @@ impl Member {
         now.plus_ms(self.ahead_ms)
     }
 
-    pub fn catch_up(&mut self, log: &[Entry], upto: usize) {
-        while self.applied < upto.min(log.len()) {
+    /// Applies the entries that the member has not applied yet.
+    pub fn catch_up(&mut self, log: &[Entry]) {
+        while self.applied < log.len() {
             let entry = &log[self.applied];
             self.applied += 1;
-            self.unserved = true;
-            for (stamp, command) in stamped(entry, self.applied as u64) {
+            self.has_unsent_specs = true;
+            for (stamp, command) in stamp_commands(entry, self.applied as u64) {
                 let _refused = apply(&mut self.state, stamp, command);
             }
         }
@@ -115,7 +145,7 @@ impl Member {
         self.deposed_at = None;
         self.planning = None;
         self.sessions.clear();
-        self.heard.clear();
+        self.reported_boots.clear();
         self.inventory.reset(self.clock(now));
     }
 
@@ -129,7 +159,7 @@ impl Member {
     ///
     /// # Errors
     /// If a verdict is based on a report from before the newest known start of the agent.
-    pub fn plan(&mut self, now: Timestamp) -> Result<Vec<Command>, Law> {
+    pub fn plan(&mut self, now: Timestamp) -> Result<Vec<Command>, Violation> {
         if !self.leads || self.planning.is_some() {
             return Ok(Vec::new());
         }
@@ -147,14 +177,12 @@ impl Member {
             let Command::Settle { verdicts, .. } = command else {
                 continue;
             };
-            let old = verdicts.iter().find(|(node, verdict)| {
-                matches!(
-                    verdict,
-                    kctl_control_plane::state::operation::Verdict::Verified
-                ) && self.heard.get(*node) != self.state.nodes.get(*node).map(|n| &n.boot)
+            let stale_verdict = verdicts.iter().find(|(node, verdict)| {
+                let registered_boot = self.state.nodes.get(*node).map(|record| &record.boot);
+                **verdict == Verdict::Verified && self.reported_boots.get(*node) != registered_boot
             });
-            if let Some((node, _)) = old {
-                return Err(Law::new(
+            if let Some((node, _)) = stale_verdict {
+                return Err(Violation::new(
                     "I15",
                     format!("the verdict on {node} is based on a former start of its agent"),
                 ));
@@ -163,16 +191,16 @@ impl Member {
         Ok(plan.commands)
     }
 
-    fn stranger(&self, who: &Who, generation: u64) -> Option<RejectReason> {
-        let connected = self.inventory.is_connected(&who.node);
-        let heard = self.inventory.followed(&who.node);
+    fn rejection_reason(&self, sender: &AgentIdentity, generation: u64) -> Option<RejectReason> {
+        let connected = self.inventory.is_connected(&sender.node);
+        let last_followed = self.inventory.followed(&sender.node);
         stranger(
             &self.state,
-            &who.node,
-            &who.nonce,
-            who.boot,
+            &sender.node,
+            &sender.nonce,
+            sender.boot,
             generation,
-            heard,
+            last_followed,
             connected,
         )
     }
@@ -180,21 +208,17 @@ impl Member {
     /// What to do with the agent if it is that of an ephemeral node.
     pub fn arrival(
         &self,
-        who: &Who,
+        sender: &AgentIdentity,
         status: &NodeStatus,
         generation: u64,
         now: Timestamp,
     ) -> Option<Arrival> {
-        let node = &who.node;
-        let agent = who.ephemeral.clone()?;
-        let stranger = self.stranger(who, generation);
-        let connected = self.inventory.is_connected(node);
         let newcomer = Newcomer {
-            node,
-            agent,
+            node: &sender.node,
+            agent: sender.ephemeral.clone()?,
             kong: &status.kong,
-            stranger,
-            connected,
+            stranger: self.rejection_reason(sender, generation),
+            connected: self.inventory.is_connected(&sender.node),
         };
         Some(
             self.inventory
@@ -202,140 +226,143 @@ impl Member {
         )
     }
 
-    /// Why the agent is rejected, if it is. It then waits for approval.
-    pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
-        let why = self.stranger(who, generation)?;
-        let nonce = who.nonce.clone();
-        let boot = who.boot;
-        let since = self.clock(now);
-        let asks = RejectedAgent {
+    /// Rejects an agent that the cluster does not accept, and returns why. It then waits for approval.
+    pub fn reject_if_unknown(
+        &self,
+        sender: &AgentIdentity,
+        generation: u64,
+        now: Timestamp,
+    ) -> Option<RejectReason> {
+        let why = self.rejection_reason(sender, generation)?;
+        let rejection = RejectedAgent {
             why,
             epoch: self.state.epoch,
-            nonce,
-            boot,
+            nonce: sender.nonce.clone(),
+            boot: sender.boot,
             group: group(),
-            since,
+            since: self.clock(now),
         };
-        self.inventory.refuse(&who.node, asks);
+        self.inventory.refuse(&sender.node, rejection);
         Some(why)
     }
 
     /// The node's stream has ended.
     pub fn close(&mut self, node: &NodeId) {
-        if let Some(served) = self.sessions.remove(node) {
-            self.inventory.close(&served.ticket, Timestamp::default());
+        if let Some(server_session) = self.sessions.remove(node) {
+            self.inventory
+                .close(&server_session.handle, Timestamp::default());
         }
     }
 
     /// The registration that must be committed before a report of this agent counts, if one is needed.
-    pub fn registration(&self, who: &Who, status: &NodeStatus) -> Option<Command> {
+    pub fn registration(&self, sender: &AgentIdentity, status: &NodeStatus) -> Option<Command> {
         presented(
             &self.state,
-            &who.node,
+            &sender.node,
             &group(),
-            &who.nonce,
-            who.boot,
+            &sender.nonce,
+            sender.boot,
             &status.kong,
         )
     }
 
     /// Accepts a report of a registered node. Returns whether its stream is still open.
-    pub fn take(&mut self, who: &Who, hello: bool, status: NodeStatus, now: Timestamp) -> bool {
+    pub fn accept_report(&mut self, report: StatusReport, now: Timestamp) -> bool {
+        let StatusReport {
+            sender,
+            is_hello,
+            status,
+        } = report;
         let at = self.clock(now);
-        if hello {
-            let opened = self
-                .inventory
-                .open(who.node.clone(), who.boot, 0, Default::default(), at);
-            let Ok((ticket, _)) = opened else {
+        if is_hello {
+            let opened =
+                self.inventory
+                    .open(sender.node.clone(), sender.boot, 0, Default::default(), at);
+            let Ok((handle, _)) = opened else {
                 return false;
             };
-            let served = Served {
-                session: who.session,
-                ticket,
-                sent: String::new(),
+            let server_session = ServerSession {
+                session: sender.session,
+                handle,
+                sent_hash: String::new(),
             };
-            self.sessions.insert(who.node.clone(), served);
-            self.unserved = true;
+            self.sessions.insert(sender.node.clone(), server_session);
+            self.has_unsent_specs = true;
         }
-        match self
-            .sessions
-            .get(&who.node)
-            .filter(|s| s.session == who.session)
-        {
-            Some(served) => {
-                self.inventory.ingest(&served.ticket, status, at);
-                self.heard.insert(who.node.clone(), who.boot);
-                true
-            }
-            None => false,
-        }
+        let Some(server_session) = self.session_of(&sender) else {
+            return false;
+        };
+        self.inventory.ingest(&server_session.handle, status, at);
+        self.reported_boots.insert(sender.node, sender.boot);
+        true
     }
 
-    pub fn beat(&mut self, who: &Who, now: Timestamp) -> bool {
-        if self.deposed_at.is_some_and(|at| at.plus_ms(UNAWARE) < now) {
+    /// The node's session, unless a newer stream has replaced this agent's.
+    fn session_of(&self, sender: &AgentIdentity) -> Option<&ServerSession> {
+        self.sessions
+            .get(&sender.node)
+            .filter(|server_session| server_session.session == sender.session)
+    }
+
+    /// Accepts a heartbeat. Returns whether the member renews the agent's lease.
+    pub fn accept_heartbeat(&mut self, sender: &AgentIdentity, now: Timestamp) -> bool {
+        if self
+            .deposed_at
+            .is_some_and(|at| at.plus_ms(DEPOSITION_NOTICE_MS) < now)
+        {
             return false;
         }
-        let at = self.clock(now);
-        match self
-            .sessions
-            .get(&who.node)
-            .filter(|s| s.session == who.session)
-        {
-            Some(served) => {
-                self.inventory.heard(&served.ticket, at);
-                true
-            }
-            None => false,
-        }
+        let Some(server_session) = self.session_of(sender) else {
+            return false;
+        };
+        self.inventory
+            .heard(&server_session.handle, self.clock(now));
+        true
     }
 
-    /// Specs that changed since they were last sent; `None` for a node that has gone or is silent.
-    pub fn specs(&mut self) -> Vec<(NodeId, u64, Option<kctl_shared::spec::NodeSpec>)> {
-        let mut out = Vec::new();
-        if !std::mem::take(&mut self.unserved) {
-            return out;
+    /// The specs that changed since they were last sent.
+    pub fn take_spec_updates(&mut self) -> Vec<SpecUpdate> {
+        let mut updates = Vec::new();
+        if !std::mem::take(&mut self.has_unsent_specs) {
+            return updates;
         }
-        for (node, served) in &mut self.sessions {
+        for (node, server_session) in &mut self.sessions {
             if self
                 .state
                 .nodes
                 .get(node)
                 .is_none_or(|record| record.silent_since().is_some())
             {
-                out.push((node.clone(), served.session, None));
+                updates.push(SpecUpdate {
+                    node: node.clone(),
+                    session: server_session.session,
+                    spec: None,
+                });
                 continue;
             }
             let spec = node_spec(&self.state, node);
             let hash = spec.hash();
-            if hash != served.sent {
-                served.sent = hash;
-                out.push((node.clone(), served.session, Some(spec)));
+            if hash != server_session.sent_hash {
+                server_session.sent_hash = hash;
+                updates.push(SpecUpdate {
+                    node: node.clone(),
+                    session: server_session.session,
+                    spec: Some(spec),
+                });
             }
         }
-        out
+        updates
     }
 }
 
-pub fn stamped(entry: &Entry, index: u64) -> impl Iterator<Item = (LogStamp, Command)> {
-    let at = entry.at;
-    entry
-        .commands
-        .iter()
-        .cloned()
-        .zip(0..)
-        .map(move |(command, offset)| {
-            (
-                LogStamp {
-                    index,
-                    offset,
-                    proposed_at: at,
-                },
-                command,
-            )
-        })
+/// The commands of an entry, each with its position in the log.
+pub fn stamp_commands(entry: &Entry, index: u64) -> impl Iterator<Item = (LogStamp, Command)> {
+    (0..).zip(&entry.commands).map(move |(offset, command)| {
+        let stamp = LogStamp {
+            index,
+            offset,
+            proposed_at: entry.at,
+        };
+        (stamp, command.clone())
+    })
 }
-
-pub const LEASE: u64 = LEASE_MS;
-/// How long a former leader renews leases. It loses its majority before another member leads, and notices that within
-/// an election timeout.
-const UNAWARE: u64 = 2_000;

@@ -1,4 +1,8 @@
-//! A node without its agent: files, Kong's written and prepared configurations, and the plugins of its workers.
+//! A simulated node without its agent: its files, Kong's written and prepared configurations, and the
+//! plugins of its workers.
+//!
+//! Kong loads a plugin if the configuration lists it and its link directory leads to stored files.
+//! Like a real Kong, it rejects a configuration without a plugin that still has entities.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,11 +15,12 @@ use kctl_shared::spec::{KongFacts, KongState, Placement, ReleaseRef};
 use super::traffic::Clients;
 
 /// A plugin that is listed by hand on every node and not managed by kctl.
-pub const FOREIGN: &str = "byhand";
+pub const UNMANAGED_PLUGIN: &str = "byhand";
 
 /// The plugins that a set of workers has loaded, with the placement of those that kctl manages.
 pub type Workers = BTreeMap<PluginName, Option<Placement>>;
 
+/// The parts of kong.conf that kctl edits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conf {
     pub listed: BTreeSet<PluginName>,
@@ -37,132 +42,142 @@ impl Conf {
 
 #[derive(Clone, Debug)]
 pub struct Machine {
-    pub admin: bool,
-    pub up: bool,
+    pub has_admin_api: bool,
+    /// Whether Kong runs.
+    pub is_up: bool,
     pub pid: u32,
     pub conf: Conf,
     /// The prepared configuration, which the next reload or start loads.
     pub prepared: Conf,
     pub loaded: Workers,
     /// Workers of former configurations that still serve.
-    pub old: Vec<Workers>,
+    pub old_workers: Vec<Workers>,
+    /// The releases whose files are on the disk.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     pub link_dirs: BTreeMap<PathBuf, BTreeMap<PluginName, Placement>>,
     /// Releases that do not load on this node.
     pub broken: BTreeSet<Digest>,
     /// The machine was reinstalled or set back to an older state, and the cluster has not accepted it since.
-    pub is_strange: bool,
+    pub is_unaccepted: bool,
     /// It may have plugins that were removed from the other nodes while it was out of the cluster, or that an older
     /// state brought back.
-    pub may_have_more: bool,
+    pub may_have_stale_plugins: bool,
     /// Its agent has commands that take it out of a load balancer.
     pub drains: bool,
     pub clients: Option<Clients>,
     /// Clients keep a websocket to every set of workers.
     pub has_websockets: bool,
-    /// How many of the `old` sets such a websocket keeps.
+    /// How many of the `old_workers` sets such a websocket keeps.
     pub long_lived_sets: usize,
 }
 
 impl Machine {
-    pub fn new(admin: bool) -> Self {
-        let foreign = PluginName::parse(FOREIGN).unwrap();
+    pub fn new(has_admin_api: bool) -> Self {
+        let foreign = PluginName::parse(UNMANAGED_PLUGIN).unwrap();
         let conf = Conf {
             listed: BTreeSet::from([foreign.clone()]),
             link_dir: None,
         };
         Self {
-            admin,
-            up: true,
+            has_admin_api,
+            is_up: true,
             pid: 1,
             prepared: conf.clone(),
             conf,
             loaded: Workers::from([(foreign, None)]),
-            old: Vec::new(),
+            old_workers: Vec::new(),
             stored: BTreeMap::new(),
             link_dirs: BTreeMap::new(),
             broken: BTreeSet::new(),
-            is_strange: false,
+            is_unaccepted: false,
             clients: None,
             has_websockets: false,
             long_lived_sets: 0,
-            may_have_more: false,
+            may_have_stale_plugins: false,
             drains: false,
         }
     }
 
-    pub fn has(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
+    pub fn has_files(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
         self.stored
             .get(plugin)
             .is_some_and(|s| s.contains(&release.placement()))
     }
 
     /// The plugins that workers would load with this configuration; `None` if Kong rejects it.
-    fn resolve(&self, conf: &Conf, in_use: &BTreeSet<PluginName>) -> Option<Workers> {
+    fn load_plugins(&self, conf: &Conf, in_use: &BTreeSet<PluginName>) -> Option<Workers> {
         if !in_use.is_subset(&conf.listed) {
             return None;
         }
-        let links = conf.link_dir.as_ref().and_then(|g| self.link_dirs.get(g));
-        let load = |name: &PluginName| {
-            if name.as_str() == FOREIGN {
-                return Some((name.clone(), None));
+        let links = conf
+            .link_dir
+            .as_ref()
+            .and_then(|dir| self.link_dirs.get(dir));
+        let mut workers = Workers::new();
+        for name in &conf.listed {
+            if name.as_str() == UNMANAGED_PLUGIN {
+                workers.insert(name.clone(), None);
+                continue;
             }
             let placement = links?.get(name)?;
-            let whole = self.stored.get(name).is_some_and(|s| s.contains(placement));
-            (whole && !self.broken.contains(&placement.digest))
-                .then(|| (name.clone(), Some(placement.clone())))
-        };
-        conf.listed.iter().map(load).collect()
+            if !self.stored.get(name)?.contains(placement)
+                || self.broken.contains(&placement.digest)
+            {
+                return None;
+            }
+            workers.insert(name.clone(), Some(placement.clone()));
+        }
+        Some(workers)
     }
 
     /// Whether a scratch Kong loads `wanted`.
-    pub fn tries(&self, wanted: &WantedPlugins) -> bool {
+    pub fn passes_preflight(&self, wanted: &WantedPlugins) -> bool {
         wanted
             .listed
             .iter()
-            .all(|(name, r)| self.has(name, r) && !self.broken.contains(&r.digest))
+            .all(|(name, r)| self.has_files(name, r) && !self.broken.contains(&r.digest))
     }
 
     /// Reloads Kong. Returns `false` if Kong rejects the new configuration.
-    pub fn hup(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
-        let Some(new) = self.resolve(&self.prepared, in_use).filter(|_| self.up) else {
+    pub fn reload(&mut self, in_use: &BTreeSet<PluginName>) -> bool {
+        if !self.is_up {
+            return false;
+        }
+        let Some(new) = self.load_plugins(&self.prepared, in_use) else {
             return false;
         };
         let former = std::mem::replace(&mut self.loaded, new);
-        self.old.push(former);
+        self.old_workers.push(former);
         self.long_lived_sets += usize::from(self.has_websockets);
         true
     }
 
     /// Lets the old workers end that no websocket keeps.
     pub fn end_short_requests(&mut self) {
-        self.old.truncate(self.long_lived_sets);
+        self.old_workers.truncate(self.long_lived_sets);
     }
 
     pub fn stop(&mut self) {
-        self.up = false;
+        self.is_up = false;
         self.loaded.clear();
-        self.old.clear();
+        self.old_workers.clear();
     }
 
+    /// Starts Kong, unless it rejects the prepared configuration.
     pub fn start(&mut self, in_use: &BTreeSet<PluginName>) {
-        if let Some(loaded) = self.resolve(&self.prepared, in_use) {
-            (self.up, self.loaded) = (true, loaded);
+        if let Some(loaded) = self.load_plugins(&self.prepared, in_use) {
+            self.is_up = true;
+            self.loaded = loaded;
             self.pid += 1;
         }
     }
 
     /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
-    pub fn proves(&self, wanted: &WantedPlugins) -> bool {
-        let is_loaded = |(name, release): (&PluginName, &ReleaseRef)| {
-            self.loaded
-                .get(name)
-                .is_some_and(|l| l.as_ref() == Some(&release.placement()))
-        };
-        self.up
+    pub fn matches(&self, wanted: &WantedPlugins) -> bool {
+        self.is_up
             && self.conf == self.prepared
             && self.conf.link_dir == wanted.link_dir
-            && wanted.listed.iter().all(is_loaded)
+            && self.has_loaded_all(wanted)
             && !wanted
                 .unlisted
                 .iter()
@@ -171,21 +186,59 @@ impl Machine {
 
     /// Whether the verified releases are still loaded.
     pub fn still_runs(&self, proven: &WantedPlugins) -> bool {
-        proven.listed.is_empty()
-            || (self.up
-                && proven.listed.iter().all(|(name, release)| {
-                    self.loaded
-                        .get(name)
-                        .is_some_and(|l| l.as_ref() == Some(&release.placement()))
-                }))
+        proven.listed.is_empty() || (self.is_up && self.has_loaded_all(proven))
+    }
+
+    fn has_loaded_all(&self, plugins: &WantedPlugins) -> bool {
+        plugins
+            .listed
+            .iter()
+            .all(|(name, release)| has_placement(&self.loaded, name, &release.placement()))
     }
 
     /// Whether workers of any age run the plugin.
     pub fn runs(&self, plugin: &PluginName) -> bool {
-        self.loaded.contains_key(plugin) || self.old.iter().any(|w| w.contains_key(plugin))
+        self.loaded.contains_key(plugin) || self.old_workers.iter().any(|w| w.contains_key(plugin))
     }
 
-    pub fn link(&mut self, number: u64, wanted: &WantedPlugins) -> Option<PathBuf> {
+    /// Whether workers of any age run the plugin from these files.
+    pub fn runs_placement(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        has_placement(&self.loaded, plugin, placement)
+            || self
+                .old_workers
+                .iter()
+                .any(|workers| has_placement(workers, plugin, placement))
+    }
+
+    /// Whether Kong has loaded or prepared any plugin of kctl.
+    pub fn uses_managed_plugins(&self) -> bool {
+        self.loaded
+            .keys()
+            .chain(&self.prepared.listed)
+            .any(|name| name.as_str() != UNMANAGED_PLUGIN)
+    }
+
+    /// Whether nothing of kctl's plugins is left.
+    pub fn is_empty(&self) -> bool {
+        self.stored.is_empty() && !self.uses_managed_plugins()
+    }
+
+    pub fn delete_files(&mut self, plugin: &PluginName, placement: &Placement) {
+        if let Some(placements) = self.stored.get_mut(plugin) {
+            placements.remove(placement);
+            if placements.is_empty() {
+                self.stored.remove(plugin);
+            }
+        }
+    }
+
+    pub fn delete_idle_link_dirs(&mut self, proven: &WantedPlugins) {
+        let used = self.used_link_dirs(proven);
+        self.link_dirs.retain(|dir, _| used.contains(dir));
+    }
+
+    /// Creates a link directory for the plugins, unless there are none.
+    pub fn create_link_dir(&mut self, number: u64, wanted: &WantedPlugins) -> Option<PathBuf> {
         if wanted.listed.is_empty() {
             return None;
         }
@@ -197,11 +250,11 @@ impl Machine {
     pub fn links_exactly(&self, link_dir: &PathBuf, wanted: &WantedPlugins) -> bool {
         self.link_dirs
             .get(link_dir)
-            .is_some_and(|there| *there == links(wanted))
+            .is_some_and(|existing| *existing == links(wanted))
     }
 
     /// Link directories that something may still read.
-    pub fn used(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
+    pub fn used_link_dirs(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
         [
             &self.conf.link_dir,
             &self.prepared.link_dir,
@@ -217,15 +270,15 @@ impl Machine {
         let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
         KongObservation {
             facts: KongFacts {
-                state: if self.up {
+                state: if self.is_up {
                     KongState::Running
                 } else {
                     KongState::Down
                 },
-                ready: self.up,
-                has_admin_api: self.admin && self.up,
+                ready: self.is_up,
+                has_admin_api: self.has_admin_api && self.is_up,
                 datastore: "d".into(),
-                old_workers: self.old.len() as u32,
+                old_workers: self.old_workers.len() as u32,
                 propagation_ms: 1_000,
                 master_pid: self.pid,
                 ..KongFacts::default()
@@ -237,12 +290,16 @@ impl Machine {
             prepared_link_dir: self.prepared.link_dir.clone(),
             conf_nginx: Some(BTreeSet::new()),
             loaded: self
-                .up
+                .is_up
                 .then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
-            enabled_in_cluster: (self.admin && self.up).then(|| names(in_use)),
+            enabled_in_cluster: (self.has_admin_api && self.is_up).then(|| names(in_use)),
             ..KongObservation::default()
         }
     }
+}
+
+fn has_placement(workers: &Workers, plugin: &PluginName, placement: &Placement) -> bool {
+    workers.get(plugin).and_then(Option::as_ref) == Some(placement)
 }
 
 fn links(wanted: &WantedPlugins) -> BTreeMap<PluginName, Placement> {

@@ -1,6 +1,9 @@
 //! Simulates the whole product: the functions of the real executables, in a world that loses, repeats, reorders and
 //! delays messages, kills processes and replaces leaders. One seed gives one run.
 //!
+//! A run, or *schedule*, has a phase of random events and faults ([`chaos`]), and then one in which
+//! the cluster must recover ([`calm`]). [`laws`] checks every event of both.
+//!
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets the number of seeds,
 //! and `KCTL_SIM_FROM=N` the first one.
 
@@ -19,10 +22,11 @@ mod maintenance;
 #[cfg(debug_assertions)]
 mod mutants;
 mod network;
+mod node_lifecycle;
 mod pods;
 mod requests;
-mod standing;
 mod traffic;
+mod users;
 mod world;
 
 use std::any::Any;
@@ -34,9 +38,9 @@ use std::time::Instant;
 
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase};
 use kctl_shared::codes::Code;
-use laws::Law;
+use laws::Violation;
 use rand::RngExt as _;
-use world::World;
+use world::{Tracing, World};
 
 /// The runs allocate and free millions of small objects.
 #[global_allocator]
@@ -44,65 +48,82 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SCHEDULES: u64 = 2_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
-const ONCE_FAILED: [u64; 20] = [
+const REGRESSION_SEEDS: [u64; 20] = [
     3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355,
     221_142, 237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
 /// The test stops after so many seeds with a violation. It does not stop at the first, so that a long run reports more.
-const ENOUGH: usize = 10;
+const MAX_FAILURES: usize = 10;
 /// A long run prints its progress after every so many schedules.
-const REPORT: usize = 50_000;
+const PROGRESS_INTERVAL: usize = 50_000;
 /// One seed in so many ends with changes under traffic.
 const WITH_TRAFFIC: u64 = 16;
 /// Number of events with faults, before the faults stop.
-const CHAOS: std::ops::Range<u64> = 250..700;
+const CHAOS_EVENTS: std::ops::Range<u64> = 250..700;
+/// With at least so many schedules, every kind of fault must have happened.
+const SCHEDULES_FOR_COVERAGE: u64 = 500;
 
+/// The result of one schedule.
 struct Run {
-    violated: Option<Law>,
+    violation: Option<Violation>,
     events: u64,
+    /// How often each kind of fault and outcome happened.
     counts: BTreeMap<&'static str, u64>,
     trace: Vec<String>,
 }
 
-fn run(seed: u64, traced: bool) -> Run {
-    let mut world = match World::new(seed, traced) {
+/// Sums over all schedules.
+#[derive(Default)]
+struct Totals {
+    events: u64,
+    fewest_events: Option<u64>,
+    counts: BTreeMap<&'static str, u64>,
+    /// The violation of each seed that failed.
+    failures: BTreeMap<u64, Violation>,
+}
+
+impl Totals {
+    fn add(&mut self, seed: u64, run: Run) {
+        self.events += run.events;
+        self.fewest_events = Some(run.events.min(self.fewest_events.unwrap_or(u64::MAX)));
+        for (label, count) in run.counts {
+            *self.counts.entry(label).or_default() += count;
+        }
+        if let Some(violation) = run.violation {
+            // Print it at once, because a long run may be cut short.
+            println!(
+                "seed {seed} violates {}: {}",
+                violation.name, violation.detail
+            );
+            self.failures.insert(seed, violation);
+        }
+    }
+}
+
+fn run(seed: u64, tracing: Tracing) -> Run {
+    let mut world = match World::new(seed, tracing) {
         Ok(world) => world,
-        Err(law) => {
+        Err(violation) => {
             return Run {
-                violated: Some(law),
+                violation: Some(violation),
                 events: 0,
                 counts: BTreeMap::new(),
                 trace: Vec::new(),
             };
         }
     };
-    let lived = panic::catch_unwind(AssertUnwindSafe(|| live(&mut world, seed)));
-    let violated = lived
-        .unwrap_or_else(|told| Err(Law::new("goes on", said(&*told))))
+    let outcome = panic::catch_unwind(AssertUnwindSafe(|| play_schedule(&mut world, seed)));
+    let violation = outcome
+        .unwrap_or_else(|payload| Err(Violation::new("goes on", panic_message(&*payload))))
         .err();
-    for operation in world.truth.operations.values() {
-        let what = match operation.phase {
-            Phase::Succeeded => "operations that succeeded",
-            Phase::Compensated => "removals compensated",
-            _ => "operations that failed",
-        };
-        *world.counts.entry(what).or_default() += 1;
-        if let Some(how) = how_together(operation) {
-            *world.counts.entry(how).or_default() += 1;
-        }
-        if operation.phase == Phase::Succeeded && operation.unserved().iter().any(pods::is_pod) {
-            *world
-                .counts
-                .entry("succeeded without a silent pod")
-                .or_default() += 1;
-        }
-        if operation.undo_to.is_some() && what == "operations that succeeded" {
-            *world.counts.entry("operations undone").or_default() += 1;
+    for operation in world.cluster.operations.values() {
+        for label in outcome_labels(operation) {
+            *world.counts.entry(label).or_default() += 1;
         }
     }
     let trace = world.trace.take().into_iter().flatten().collect();
     Run {
-        violated,
+        violation,
         events: world.events,
         counts: world.counts,
         trace,
@@ -110,16 +131,36 @@ fn run(seed: u64, traced: bool) -> Run {
 }
 
 /// The message of a panic. The seed is enough to reproduce the rest.
-fn said(told: &(dyn Any + Send)) -> String {
-    let text = told.downcast_ref::<String>().map(String::as_str);
-    text.or(told.downcast_ref::<&str>().copied())
+fn panic_message(payload: &(dyn Any + Send)) -> String {
+    let text = payload.downcast_ref::<String>().map(String::as_str);
+    text.or(payload.downcast_ref::<&str>().copied())
         .unwrap_or("it panicked")
         .to_owned()
 }
 
+/// The labels under which the statistics count an operation.
+fn outcome_labels(operation: &Operation) -> Vec<&'static str> {
+    let mut labels = Vec::new();
+    match operation.phase {
+        Phase::Succeeded => {
+            labels.push("operations that succeeded");
+            if operation.unserved().iter().any(pods::is_pod) {
+                labels.push("succeeded without a silent pod");
+            }
+            if operation.undo_to.is_some() {
+                labels.push("operations undone");
+            }
+        }
+        Phase::Compensated => labels.push("removals compensated"),
+        _ => labels.push("operations that failed"),
+    }
+    labels.extend(batch_label(operation));
+    labels
+}
+
 /// The result of an operation that was part of a batch.
-fn how_together(operation: &Operation) -> Option<&'static str> {
-    let followed = operation
+fn batch_label(operation: &Operation) -> Option<&'static str> {
+    let went_back_with_batch = operation
         .error
         .as_ref()
         .is_some_and(|e| e.code == Code::BATCH_WENT_BACK);
@@ -127,16 +168,16 @@ fn how_together(operation: &Operation) -> Option<&'static str> {
         _ if operation.batch.is_none() => None,
         (Phase::Succeeded, OperationKind::Remove) => Some("removed together"),
         (Phase::Succeeded, _) => Some("in place together"),
-        _ => followed.then_some("went back with another"),
+        _ => went_back_with_batch.then_some("went back with another"),
     }
 }
 
-fn live(world: &mut World, seed: u64) -> Result<(), Law> {
-    for _ in 0..world.rng.random_range(CHAOS) {
-        world.event()?;
+fn play_schedule(world: &mut World, seed: u64) -> Result<(), Violation> {
+    for _ in 0..world.rng.random_range(CHAOS_EVENTS) {
+        world.random_event()?;
     }
-    world.heal()?;
-    world.serve_again()?;
+    world.recover()?;
+    world.check_still_works()?;
     if seed % WITH_TRAFFIC == 1 {
         world.change_under_traffic()
     } else {
@@ -150,7 +191,7 @@ fn on_all_processors(work: impl Fn() + Sync) {
     std::thread::scope(|threads| (0..workers).for_each(|_| drop(threads.spawn(&work))));
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|n| n.parse().unwrap())
 }
 
@@ -158,91 +199,101 @@ fn replay_command(seed: u64) -> String {
     format!("KCTL_SIM_SEED={seed} ./tests/run -E 'binary(simulation)' --no-capture")
 }
 
-fn replay(seed: u64, law: &Law) -> String {
-    let trace = run(seed, true).trace.join("\n");
+/// Runs a failed seed again, and returns a report with its last events.
+fn replay(seed: u64, violation: &Violation) -> String {
+    let trace = run(seed, Tracing::On).trace.join("\n");
     format!(
         "{trace}\n\nseed {seed} violates {}: {}\nagain: {}",
-        law.name,
-        law.detail,
+        violation.name,
+        violation.detail,
         replay_command(seed)
     )
 }
 
-#[test]
-fn invariants_hold_under_faults_and_every_operation_ends() {
-    let one = number("KCTL_SIM_SEED");
-    let from = one.or(number("KCTL_SIM_FROM")).unwrap_or_default();
-    let count = if one.is_some() {
-        1
-    } else {
-        number("KCTL_SIM_SCHEDULES").unwrap_or(SCHEDULES)
-    };
-    let sample = from == 0 && count > 1;
-    let seeds: Vec<u64> = ONCE_FAILED
-        .into_iter()
-        .filter(|_| sample)
-        .chain(from..from + count)
-        .collect();
-    let begun = Instant::now();
-    let schedules = seeds.len() as u64;
+/// The seeds that the environment asks for.
+fn selected_seeds() -> Vec<u64> {
+    if let Some(seed) = env_number("KCTL_SIM_SEED") {
+        return vec![seed];
+    }
+    let from = env_number("KCTL_SIM_FROM").unwrap_or_default();
+    let count = env_number("KCTL_SIM_SCHEDULES").unwrap_or(SCHEDULES);
+    let mut seeds = Vec::new();
+    if from == 0 && count > 1 {
+        seeds.extend(REGRESSION_SEEDS);
+    }
+    seeds.extend(from..from + count);
+    seeds
+}
+
+/// Runs the seeds in parallel, until all are done or [`MAX_FAILURES`] have failed.
+fn run_all(seeds: &[u64], started_at: Instant) -> Totals {
     let next = AtomicUsize::new(0);
-    let failed = Mutex::new(BTreeMap::new());
-    let totals = Mutex::new((0, u64::MAX, BTreeMap::<&str, u64>::new()));
+    let totals = Mutex::new(Totals::default());
     on_all_processors(|| {
         loop {
-            let played = next.fetch_add(1, Ordering::Relaxed);
-            let Some(&seed) = seeds.get(played) else {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let Some(&seed) = seeds.get(index) else {
                 return;
             };
-            if played > 0 && played.is_multiple_of(REPORT) {
-                println!("{played} schedules, {:.0} s", begun.elapsed().as_secs_f64());
+            if index > 0 && index.is_multiple_of(PROGRESS_INTERVAL) {
+                println!(
+                    "{index} schedules, {:.0} s",
+                    started_at.elapsed().as_secs_f64()
+                );
             }
-            let run = run(seed, false);
-            if let Some(law) = run.violated {
-                // Print it at once, because a long run may be cut short.
-                println!("seed {seed} violates {}: {}", law.name, law.detail);
-                let mut failed = failed.lock().unwrap();
-                failed.insert(seed, law);
-                if failed.len() >= ENOUGH {
-                    next.store(seeds.len(), Ordering::Relaxed);
-                }
-            }
+
+            let run = run(seed, Tracing::Off);
             let mut totals = totals.lock().unwrap();
-            totals.0 += run.events;
-            totals.1 = totals.1.min(run.events);
-            run.counts
-                .iter()
-                .for_each(|(what, n)| *totals.2.entry(what).or_default() += n);
+            totals.add(seed, run);
+            if totals.failures.len() >= MAX_FAILURES {
+                next.store(seeds.len(), Ordering::Relaxed);
+            }
         }
     });
-    let (events, least, counts) = totals.into_inner().unwrap();
-    let failed = failed.into_inner().unwrap();
-    if let Some((seed, law)) = failed.first_key_value() {
-        let all: Vec<_> = failed
+    totals.into_inner().unwrap()
+}
+
+#[test]
+fn invariants_hold_under_faults_and_every_operation_ends() {
+    let seeds = selected_seeds();
+    let schedules = seeds.len() as u64;
+    let started_at = Instant::now();
+    let Totals {
+        events,
+        fewest_events,
+        counts,
+        failures,
+    } = run_all(&seeds, started_at);
+
+    if let Some((seed, violation)) = failures.first_key_value() {
+        let all: Vec<_> = failures
             .iter()
-            .map(|(seed, law)| format!("{seed} {}", law.name))
+            .map(|(seed, violation)| format!("{seed} {}", violation.name))
             .collect();
         panic!(
             "{}\nall that failed: {}",
-            replay(*seed, law),
+            replay(*seed, violation),
             all.join(", ")
         );
     }
-    let seconds = begun.elapsed().as_secs_f64();
+
+    let least = fewest_events.unwrap_or_default();
+    let seconds = started_at.elapsed().as_secs_f64();
     println!(
         "{schedules} schedules in {seconds:.1} s ({:.0} a second), {} events each on average, {least} at least",
         schedules as f64 / seconds,
         events / schedules
     );
-    counts
-        .iter()
-        .for_each(|(what, n)| println!("{n:>9} {what}"));
-    if one.is_none() && schedules >= 500 {
-        let wanted = chaos::WANTED
+    for (label, count) in &counts {
+        println!("{count:>9} {label}");
+    }
+
+    if schedules >= SCHEDULES_FOR_COVERAGE {
+        let required = chaos::REQUIRED_FAULTS
             .iter()
-            .chain(&pods::WANTED)
+            .chain(&pods::REQUIRED_FAULTS)
             .chain(&["changes under traffic"]);
-        let missing: Vec<_> = wanted.filter(|w| !counts.contains_key(*w)).collect();
+        let missing: Vec<_> = required.filter(|w| !counts.contains_key(*w)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }

@@ -1,4 +1,7 @@
-//! Commands for nodes and groups, and machines that are lost, reinstalled or set back to an older state.
+//! Simulates maintenance: operators hold, decommission and approve nodes, and machines are lost,
+//! reinstalled or restored from an image.
+//!
+//! To *attest* is to decommission a node by declaring that it is gone, without waiting for its agent.
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::Command;
@@ -7,21 +10,20 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 
-use super::agent::{Agent, in_use};
+use super::agent::{Agent, Process, plugins_in_use};
 use super::control::group;
-use super::laws::Law;
+use super::laws::Violation;
 use super::machine::Machine;
 use super::pods::is_pod;
-use super::standing::is_empty;
-use super::world::World;
+use super::world::{Image, World};
 
 /// So many nodes always stay, so that operations have something to work on.
-const LEFT: usize = 2;
+const MIN_NODES: usize = 2;
 
 impl World {
     /// Gives a random command for a node or the group, or changes a machine.
-    pub fn maintenance(&mut self, member: usize) -> Result<(), Law> {
-        let id = self.anybody();
+    pub fn random_maintenance(&mut self, member: usize) -> Result<(), Violation> {
+        let id = self.random_node();
         // Only few restored machines reveal this bug, so the search for it makes and restores images all the time.
         let choices = if Mutant::OldStateAccepted.is_planted() {
             11..13
@@ -31,38 +33,38 @@ impl World {
         match self.rng.random_range(choices) {
             0 => {
                 let drain = self.rng.random_bool(0.5);
-                self.say_of(member, &id, "node held", NodeChange::Hold { drain });
+                self.change_node(member, &id, "node held", NodeChange::Hold { drain });
             }
-            1..4 => self.unhold(member),
+            1..4 => self.release_holds(member),
             4 => {
-                let always = "Mon 00:00-00:01".parse().unwrap();
-                let (what, change) = match self.rng.random_bool(0.7) {
-                    true => ("group held", GroupChange::Hold),
-                    false => ("window closed", GroupChange::Windows(vec![always])),
-                };
-                self.say_of_group(member, what, change);
+                if self.rng.random_bool(0.7) {
+                    self.change_group(member, "group held", GroupChange::Hold);
+                } else {
+                    // A window of one minute a week is practically always closed.
+                    let window = "Mon 00:00-00:01".parse().unwrap();
+                    self.change_group(member, "window closed", GroupChange::Windows(vec![window]));
+                }
             }
-            5..8 if self
-                .truth
-                .nodes
-                .get(&id)
-                .is_some_and(|n| n.leaving.is_some()) =>
-            {
-                self.say_of(member, &id, "asked to stay", NodeChange::Stay);
+            5..8 if self.is_leaving(&id) => {
+                self.change_node(member, &id, "asked to stay", NodeChange::Stay);
             }
-            5 => self.say_of(member, &id, "tried again", NodeChange::Reconcile),
-            6 | 7 if self.may_go(&id) => {
-                self.say_of(
+            5 => self.change_node(member, &id, "tried again", NodeChange::Reconcile),
+            6 | 7 if self.can_spare(&id) => {
+                self.change_node(
                     member,
                     &id,
                     "decommissioned",
                     NodeChange::Decommission { attested: false },
                 );
             }
-            8 if self.may_go(&id) && !is_pod(&id) => self.lose_machine(&id),
-            9 => self.attest(member, true),
-            10 if !is_pod(&id) => self.set_up_anew(&id),
-            11 => self.remember(&id),
+            8 if self.can_spare(&id) && !is_pod(&id) => self.lose_machine(&id),
+            9 => {
+                if !self.attest_lost_machine(member) {
+                    self.attest_by_mistake(member);
+                }
+            }
+            10 if !is_pod(&id) => self.reinstall(&id),
+            11 => self.take_image(&id),
             12 => self.restore_image(&id),
             13.. => self.approve(member),
             _ => {}
@@ -70,9 +72,23 @@ impl World {
         Ok(())
     }
 
-    fn say_of(&mut self, member: usize, node: &NodeId, what: &'static str, change: NodeChange) {
+    fn is_leaving(&self, id: &NodeId) -> bool {
+        self.cluster
+            .nodes
+            .get(id)
+            .is_some_and(|record| record.leaving.is_some())
+    }
+
+    /// Proposes a change of a node that the member knows, and counts it under `label`.
+    fn change_node(
+        &mut self,
+        member: usize,
+        node: &NodeId,
+        label: &'static str,
+        change: NodeChange,
+    ) {
         if self.members[member].state.nodes.contains_key(node) {
-            self.count(what);
+            self.count(label);
             let command = Command::ChangeNode {
                 node: node.clone(),
                 change,
@@ -82,9 +98,9 @@ impl World {
         }
     }
 
-    pub fn say_of_group(&mut self, member: usize, what: &'static str, change: GroupChange) {
+    pub fn change_group(&mut self, member: usize, label: &'static str, change: GroupChange) {
         if self.members[member].state.groups.contains_key(&group()) {
-            self.count(what);
+            self.count(label);
             let command = Command::ChangeGroup {
                 group: group(),
                 change,
@@ -95,7 +111,7 @@ impl World {
     }
 
     /// Releases all holds and opens all windows.
-    pub fn unhold(&mut self, member: usize) {
+    pub fn release_holds(&mut self, member: usize) {
         let state = &self.members[member].state;
         let held: Vec<_> = state
             .nodes
@@ -104,31 +120,32 @@ impl World {
             .map(|(id, _)| id.clone())
             .collect();
         let record = state.groups.get(&group());
-        let (is_held, closed) = record.map_or((false, false), |g| {
-            (g.hold.is_some(), !g.windows.is_empty())
-        });
-        held.iter()
-            .for_each(|id| self.say_of(member, id, "node let go", NodeChange::Unhold));
-        if is_held {
-            self.say_of_group(member, "group let go", GroupChange::Unhold);
+        let is_held = record.is_some_and(|group| group.hold.is_some());
+        let has_windows = record.is_some_and(|group| !group.windows.is_empty());
+
+        for id in &held {
+            self.change_node(member, id, "node let go", NodeChange::Unhold);
         }
-        if closed {
-            self.say_of_group(member, "window opened", GroupChange::Windows(Vec::new()));
+        if is_held {
+            self.change_group(member, "group let go", GroupChange::Unhold);
+        }
+        if has_windows {
+            self.change_group(member, "window opened", GroupChange::Windows(Vec::new()));
         }
     }
 
     /// Whether enough nodes stay without this one, at least one of them with an Admin API.
-    fn may_go(&self, id: &NodeId) -> bool {
-        let stays = |n: &&NodeId| {
-            *n != id
-                && self
-                    .truth
-                    .nodes
-                    .get(*n)
-                    .is_some_and(|n| n.leaving.is_none() && n.hold.is_none())
-        };
-        let rest: Vec<_> = self.nodes.keys().filter(stays).collect();
-        rest.len() >= LEFT && rest.iter().any(|n| self.nodes[*n].machine.admin)
+    fn can_spare(&self, id: &NodeId) -> bool {
+        let others: Vec<_> = self
+            .nodes
+            .keys()
+            .filter(|other| *other != id)
+            .filter(|other| {
+                let record = self.cluster.nodes.get(*other);
+                record.is_some_and(|record| record.leaving.is_none() && record.hold.is_none())
+            })
+            .collect();
+        others.len() >= MIN_NODES && others.iter().any(|n| self.nodes[*n].machine.has_admin_api)
     }
 
     /// Loses a machine, and all messages from and to it.
@@ -136,57 +153,79 @@ impl World {
         self.count("machine lost");
         self.cut_off(id);
         self.nodes.remove(id);
-        self.buried.insert(id.clone());
+        self.lost_nodes.insert(id.clone());
     }
 
-    /// Attests that a lost machine is gone; if `rashly`, sometimes one that is only unreachable.
-    pub fn attest(&mut self, member: usize, rashly: bool) {
-        let state = &self.members[member].state;
-        let absent = |id: &&NodeId| !is_pod(id) && !self.members[member].inventory.is_connected(id);
-        let dead = state
+    /// The registered nodes that are not connected to the member, except pods.
+    fn disconnected_nodes(&self, member: usize) -> impl Iterator<Item = &NodeId> {
+        let member = &self.members[member];
+        member
+            .state
             .nodes
             .keys()
-            .filter(absent)
-            .find(|id| !self.nodes.contains_key(*id))
-            .cloned();
-        let change = NodeChange::Decommission { attested: true };
-        if let Some(id) = dead {
-            return self.say_of(member, &id, "attested", change);
-        }
-        let lives = state
-            .nodes
-            .keys()
-            .filter(absent)
-            .find(|id| self.may_go(id))
-            .cloned();
-        if let Some(id) = lives.filter(|_| rashly && self.rng.random_bool(0.3)) {
-            self.say_of(member, &id, "attested rashly", change);
+            .filter(|id| !is_pod(id) && !member.inventory.is_connected(id))
+    }
+
+    /// Attests that a lost machine is gone. Returns whether there was one.
+    fn attest_lost_machine(&mut self, member: usize) -> bool {
+        let lost = self
+            .disconnected_nodes(member)
+            .find(|id| !self.nodes.contains_key(*id));
+        let Some(id) = lost.cloned() else {
+            return false;
+        };
+        self.change_node(
+            member,
+            &id,
+            "attested",
+            NodeChange::Decommission { attested: true },
+        );
+        true
+    }
+
+    /// Sometimes attests that a machine is gone although it is only unreachable.
+    fn attest_by_mistake(&mut self, member: usize) {
+        let unreachable = self
+            .disconnected_nodes(member)
+            .find(|id| self.can_spare(id));
+        if let Some(id) = unreachable.cloned()
+            && self.rng.random_bool(0.3)
+        {
+            self.change_node(
+                member,
+                &id,
+                "attested rashly",
+                NodeChange::Decommission { attested: true },
+            );
         }
     }
 
     /// Approves an agent that was rejected.
     pub fn approve(&mut self, member: usize) {
         let inventory = &self.members[member].inventory;
-        let asks = inventory.with(|f| {
-            f.refused
+        let rejection = inventory.with(|fleet| {
+            fleet
+                .refused
                 .iter()
                 .next()
                 .map(|(id, r)| (id.clone(), r.clone()))
         });
-        let Some((id, asks)) = asks else { return };
+        let Some((id, rejection)) = rejection else {
+            return;
+        };
         let connected = inventory.is_connected(&id);
         // An agent that no longer exists does not wait for approval.
         inventory.admit(&id);
         // A pod needs no approval, unless a person decommissioned it.
-        let is_due = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
-        let present = is_due
+        let needs_approval = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
+        let is_waiting = needs_approval
             && self
                 .nodes
                 .get(&id)
-                .is_some_and(|n| n.agent.record.nonce == asks.nonce);
+                .is_some_and(|n| n.agent.ledger.nonce == rejection.nonce);
         if let Ok(command) =
-            asks.admission(&self.members[member].state, id, connected, String::new())
-            && present
+            rejection.admission(&self.members[member].state, id, connected, String::new())
+            && is_waiting
         {
             self.count("approved");
             self.propose(member, vec![command], None);
@@ -194,43 +233,35 @@ impl World {
     }
 
     /// Reinstalls the machine under the same name.
-    pub fn set_up_anew(&mut self, id: &NodeId) {
+    pub fn reinstall(&mut self, id: &NodeId) {
         self.cut_off(id);
-        let serial = self.serial();
-        let used = in_use(&self.entities);
+        let serial = self.next_serial();
+        let used = plugins_in_use(&self.entities);
         let Some(node) = self.nodes.get_mut(id) else {
             return;
         };
-        node.machine = Machine::new(node.machine.admin);
-        node.machine.is_strange = true;
+        node.machine = Machine::new(node.machine.has_admin_api);
+        node.machine.is_unaccepted = true;
         // Its Kong cannot start while plugins that it lacks have entities.
         node.machine.stop();
         node.machine.start(&used);
         node.agent = Agent::new(id, serial);
-        node.memory = None;
+        node.image = None;
         self.count("agent reinstalled");
     }
 
     /// Makes an image of the machine, if nothing is changing.
-    pub fn remember(&mut self, id: &NodeId) {
+    pub fn take_image(&mut self, id: &NodeId) {
         let at_rest = !is_pod(id)
-            && self.truth.live_operations().next().is_none()
-            && self.differs(id).is_none();
-        let Some(node) = self
-            .nodes
-            .get_mut(id)
-            .filter(|n| at_rest && !n.machine.is_strange)
-        else {
-            return;
-        };
-        if node.machine.up
-            && node
-                .agent
-                .process
-                .as_ref()
-                .is_some_and(super::agent::Process::is_at_rest)
-        {
-            node.memory = Some(Box::new((node.agent.record.clone(), node.machine.clone())));
+            && self.cluster.live_operations().next().is_none()
+            && self.spec_mismatch(id).is_none();
+        let node = self.node_mut(id);
+        let is_agent_idle = node.agent.process.as_ref().is_some_and(Process::is_at_rest);
+        if at_rest && is_agent_idle && node.machine.is_up && !node.machine.is_unaccepted {
+            node.image = Some(Box::new(Image {
+                ledger: node.agent.ledger.clone(),
+                machine: node.machine.clone(),
+            }));
         }
     }
 
@@ -238,39 +269,23 @@ impl World {
     fn restore_image(&mut self, id: &NodeId) {
         // A leaving node without plugins may already have reported that. Then it is forgotten for a good reason,
         // whatever happens to its disk.
-        let leaves = self
-            .truth
-            .nodes
-            .get(id)
-            .is_some_and(|n| n.leaving.is_some());
-        if leaves
-            && self
-                .nodes
-                .get(id)
-                .is_some_and(|n| is_empty(&n.machine, true))
-        {
+        if self.is_leaving(id) && self.nodes[id].machine.is_empty() {
             return;
         }
-        let Some((record, machine)) = self
-            .nodes
-            .get_mut(id)
-            .and_then(|n| n.memory.take())
-            .map(|m| *m)
-        else {
+        let Some(image) = self.node_mut(id).image.take() else {
             return;
         };
+
         self.cut_off(id);
-        self.ghost.forget(&record.nonce);
-        let used = in_use(&self.entities);
-        let Some(node) = self.nodes.get_mut(id) else {
-            return;
-        };
-        node.machine = machine;
-        node.machine.is_strange = true;
-        node.machine.may_have_more = true;
+        self.checker.forget_fence(&image.ledger.nonce);
+        let used = plugins_in_use(&self.entities);
+        let node = self.node_mut(id);
+        node.machine = image.machine;
+        node.machine.is_unaccepted = true;
+        node.machine.may_have_stale_plugins = true;
         node.machine.stop();
         node.machine.start(&used);
-        node.agent.record = record;
+        node.agent.ledger = image.ledger;
         node.agent.start();
         self.count("agent set back");
     }
@@ -281,43 +296,36 @@ impl World {
         let streams: Vec<_> = self
             .streams
             .iter()
-            .filter(|(_, s)| s.who.node == *id)
+            .filter(|(_, s)| s.sender.node == *id)
             .map(|(session, _)| *session)
             .collect();
-        streams
-            .into_iter()
-            .for_each(|session| self.hang_up(session));
+        for session in streams {
+            self.close_stream(session);
+        }
         if let Some(node) = self.nodes.get_mut(id) {
             node.session = None;
         }
         self.members.iter_mut().for_each(|member| member.close(id));
-        self.down.retain(|(node, ..)| node != id);
-        let leader = self.leader;
-        (0..self.members.len())
-            .filter(|n| *n != leader)
-            .for_each(|n| self.members[n].step_down());
-        self.close_unserved();
-        let says = |c: &Command| match c {
-            Command::Settle { verdicts, .. } => verdicts.contains_key(id),
-            Command::RegisterNode { node, .. } => node == id,
-            _ => false,
-        };
-        while let Some(index) = self
-            .proposals
-            .iter()
-            .position(|p| p.commands.iter().any(says))
-        {
-            self.lose(index);
+        self.to_agents.retain(|envelope| envelope.node != *id);
+        self.retire_deposed_leaders();
+
+        while let Some(index) = self.proposals.iter().position(|proposal| {
+            proposal
+                .commands
+                .iter()
+                .any(|command| relies_on_report(command, id))
+        }) {
+            self.lose_proposal(index);
         }
     }
 
     /// Updates the machines after a committed command for a node.
-    pub fn was_said(&mut self, command: &Command) {
+    pub fn react_to_commit(&mut self, command: &Command) {
         if let Command::ConcludeConfigs { .. } = command {
             self.count("configurations applied");
         }
         if let Command::ChangeEphemeral { node, change } = command {
-            self.pod_changed(node, change);
+            self.react_to_pod_change(node, change);
         }
         let Command::ChangeNode { node, change, .. } = command else {
             return;
@@ -325,8 +333,10 @@ impl World {
         match change {
             NodeChange::Readmit { .. } => {
                 self.count("let in again");
-                if let Some(node) = self.nodes.get_mut(node).filter(|_| !is_pod(node)) {
-                    node.machine.may_have_more = true;
+                if !is_pod(node)
+                    && let Some(node) = self.nodes.get_mut(node)
+                {
+                    node.machine.may_have_stale_plugins = true;
                 }
             }
             NodeChange::Forget { .. } => {
@@ -335,7 +345,9 @@ impl World {
                 if self.nodes.contains_key(node) && self.rng.random_bool(0.6) {
                     self.cut_off(node);
                     self.nodes.remove(node);
-                    self.buried.extend((!is_pod(node)).then(|| node.clone()));
+                    if !is_pod(node) {
+                        self.lost_nodes.insert(node.clone());
+                    }
                 }
             }
             _ => {}
@@ -343,46 +355,75 @@ impl World {
     }
 
     /// What a person does now and then after the faults, so that every operation can end.
-    pub fn attend(&mut self) {
+    pub fn act_as_operator(&mut self) {
         let leader = self.leader;
-        self.unhold(leader);
-        self.attest(leader, false);
+        self.release_holds(leader);
+        self.attest_lost_machine(leader);
         self.approve(leader);
-        if !self.nodes.values().any(|n| n.machine.admin) {
-            self.join_as(true);
+        if !self.nodes.values().any(|n| n.machine.has_admin_api) {
+            self.join_with_admin_api();
         }
-        let nodes = &self.nodes;
-        let failed = |id: &NodeId| {
-            let process = nodes.get(id).and_then(|n| n.agent.process.as_ref());
-            process.is_some_and(|p| {
-                let spec = p.record.spec.iter().flat_map(|s| &s.plugins);
-                let mut at_rest = spec.filter(|(_, s)| s.operation.is_empty());
-                at_rest.any(|(name, s)| p.record.attempts.failure(name, s.grant).is_some())
-            })
-        };
-        // A failure in an operation fails the operation. Any other failure is retried only when a person asks for it.
-        let stuck: Vec<_> = self
-            .truth
+
+        // A failure in an operation fails the operation. Any other is retried only on request.
+        let failed_nodes: Vec<_> = self
+            .cluster
             .nodes
             .keys()
-            .filter(|id| failed(id))
+            .filter(|id| self.has_failed_outside_operation(id))
             .cloned()
             .collect();
-        stuck
-            .iter()
-            .for_each(|id| self.say_of(leader, id, "tried again", NodeChange::Reconcile));
-        // Plugins that were removed in the meantime are in no spec, so no agent deletes them. Reinstall such nodes.
-        let stale = |id: &NodeId, machine: &Machine| {
-            let spec = node_spec(&self.truth, id).plugins;
-            machine
-                .stored
-                .keys()
-                .any(|plugin| !spec.contains_key(plugin))
+        for id in &failed_nodes {
+            self.change_node(leader, id, "tried again", NodeChange::Reconcile);
+        }
+
+        let stale_nodes: Vec<_> = self
+            .nodes
+            .keys()
+            .filter(|id| self.has_stale_plugins(id))
+            .cloned()
+            .collect();
+        for id in &stale_nodes {
+            self.reinstall(id);
+        }
+    }
+
+    fn has_failed_outside_operation(&self, id: &NodeId) -> bool {
+        let Some(process) = self
+            .nodes
+            .get(id)
+            .and_then(|node| node.agent.process.as_ref())
+        else {
+            return false;
         };
-        let suspects = self.nodes.iter().filter(|(_, n)| n.machine.may_have_more);
-        let stale =
-            suspects.filter(|(id, n)| self.truth.nodes.contains_key(*id) && stale(id, &n.machine));
-        let stale: Vec<_> = stale.map(|(id, _)| id.clone()).collect();
-        stale.iter().for_each(|id| self.set_up_anew(id));
+        let ledger = &process.ledger;
+        ledger
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.plugins)
+            .filter(|(_, plugin)| plugin.operation.is_empty())
+            .any(|(name, plugin)| ledger.attempts.failure(name, plugin.grant).is_some())
+    }
+
+    /// Whether the node has plugins that were removed while it was away. They are in no spec, so its
+    /// agent never deletes them.
+    fn has_stale_plugins(&self, id: &NodeId) -> bool {
+        let machine = &self.nodes[id].machine;
+        if !machine.may_have_stale_plugins || !self.cluster.nodes.contains_key(id) {
+            return false;
+        }
+        let spec = node_spec(&self.cluster, id);
+        machine
+            .stored
+            .keys()
+            .any(|plugin| !spec.plugins.contains_key(plugin))
+    }
+}
+
+/// Whether a command is based on a report of this node.
+fn relies_on_report(command: &Command, id: &NodeId) -> bool {
+    match command {
+        Command::Settle { verdicts, .. } => verdicts.contains_key(id),
+        Command::RegisterNode { node, .. } => node == id,
+        _ => false,
     }
 }

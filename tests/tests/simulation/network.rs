@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use kctl_control_plane::rollout::detach::LEASE_MS;
 use kctl_control_plane::rollout::ephemeral::Arrival;
 use kctl_control_plane::rollout::fleet::RejectReason;
 use kctl_control_plane::state::Command;
@@ -10,113 +11,137 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
 
-use super::control::{LEASE, Who};
+use super::agent::{Fence, fence_of};
+use super::control::{AgentIdentity, StatusReport};
 use super::pods::is_pod;
 use super::world::World;
 
-const BEAT_MS: u64 = 2_000;
+const HEARTBEAT_INTERVAL_MS: u64 = 2_000;
 
-pub enum Up {
-    Hello(NodeStatus, (u64, u64)),
+/// A message from an agent to a member.
+pub enum ToMember {
+    /// Opens a stream, and says which spec the agent follows.
+    Hello(NodeStatus, Fence),
     Status(NodeStatus),
-    Beat,
+    Heartbeat,
+}
+
+/// A stream from the agent's side.
+#[derive(Clone, Copy, Debug)]
+pub struct Session {
+    pub id: u64,
+    pub member: usize,
 }
 
 /// A stream from an agent to a member. Messages stay in order, and the stream can break anywhere.
 pub struct Stream {
+    /// The index of the member.
     pub to: usize,
-    pub who: Who,
-    pub queue: VecDeque<(Timestamp, Up)>,
+    pub sender: AgentIdentity,
+    /// The messages in flight, each with the time at which it was sent.
+    pub queue: VecDeque<(Timestamp, ToMember)>,
     /// The stream waits until a registration is decided.
     pub blocked: bool,
 }
 
-pub enum Down {
+/// A message from a member to an agent.
+pub enum ToAgent {
     Spec(Box<NodeSpec>),
+    /// Answers the heartbeat that was sent at this time, which renews the lease.
     Ack(Timestamp),
+}
+
+/// A message on its way to an agent.
+pub struct Envelope {
+    pub node: NodeId,
+    pub session: u64,
+    pub message: ToAgent,
 }
 
 impl World {
     /// Sends the agent's new status and its heartbeat.
-    pub fn talk(&mut self, id: &NodeId) {
+    pub fn send_messages(&mut self, id: &NodeId) {
         let Some(node) = self.nodes.get_mut(id) else {
             return;
         };
         let Some(process) = &mut node.agent.process else {
             return;
         };
-        let Some((session, _)) = node.session else {
+        let Some(session) = node.session else {
             return;
         };
-        let Some(stream) = self.streams.get_mut(&session) else {
+        let Some(stream) = self.streams.get_mut(&session.id) else {
             return;
         };
         if let Some(status) = process.status.take() {
-            process.told = Some(status.clone());
-            stream.queue.push_back((self.now, Up::Status(status)));
+            process.sent_status = Some(status.clone());
+            stream.queue.push_back((self.now, ToMember::Status(status)));
         }
-        if self.now.since(node.beat_at) >= BEAT_MS {
+        if self.now.since(node.beat_at) >= HEARTBEAT_INTERVAL_MS {
             node.beat_at = self.now;
-            stream.queue.push_back((self.now, Up::Beat));
+            stream.queue.push_back((self.now, ToMember::Heartbeat));
         }
     }
 
     /// Opens a stream from an agent to a member.
     pub fn connect(&mut self, id: &NodeId, member: usize) {
-        let session = self.serial();
-        let Some(node) = self.nodes.get_mut(id).filter(|_| !self.pods.is_away(id)) else {
+        let session = self.next_serial();
+        if self.pods.is_away(id) {
+            return;
+        }
+        let Some(node) = self.nodes.get_mut(id) else {
             return;
         };
         let ephemeral = is_pod(id).then(|| node.introduction());
         let Some(process) = &mut node.agent.process else {
             return;
         };
-        let fence = process
-            .record
-            .spec
-            .as_ref()
-            .map(|s| (s.epoch, s.generation))
-            .unwrap_or_default();
+
+        let fence = fence_of(&process.ledger);
         let status = process
             .status
             .take()
-            .or_else(|| process.told.clone())
+            .or_else(|| process.sent_status.clone())
             .unwrap_or_default();
-        process.told = Some(status.clone());
-        let who = Who {
+        process.sent_status = Some(status.clone());
+        let sender = AgentIdentity {
             node: id.clone(),
             session,
-            nonce: process.record.nonce.clone(),
-            boot: process.record.boot,
+            nonce: process.ledger.nonce.clone(),
+            boot: process.ledger.boot,
             ephemeral,
         };
-        node.session = Some((session, member));
-        let queue = VecDeque::from([(self.now, Up::Hello(status, fence))]);
+        node.session = Some(Session {
+            id: session,
+            member,
+        });
+        let queue = VecDeque::from([(self.now, ToMember::Hello(status, fence))]);
         self.streams.insert(
             session,
             Stream {
                 to: member,
-                who,
+                sender,
                 queue,
                 blocked: false,
             },
         );
     }
 
-    pub fn hang_up(&mut self, session: u64) {
+    /// Ends a stream on both sides. Its messages to the member are lost.
+    pub fn close_stream(&mut self, session: u64) {
         let Some(stream) = self.streams.remove(&session) else {
             return;
         };
-        self.ended(session, stream.to, &stream.who.node);
-        if let Some(node) = self.nodes.get_mut(&stream.who.node)
-            && node.session.is_some_and(|(s, _)| s == session)
+        self.close_server_side(session, stream.to, &stream.sender.node);
+        if let Some(node) = self.nodes.get_mut(&stream.sender.node)
+            && node.has_session(session)
         {
             node.session = None;
         }
     }
 
     /// Closes the member's side of a stream that has ended.
-    pub fn ended(&mut self, session: u64, to: usize, node: &NodeId) {
+    pub fn close_server_side(&mut self, session: u64, to: usize, node: &NodeId) {
         let member = &mut self.members[to];
         if member
             .sessions
@@ -128,124 +153,185 @@ impl World {
     }
 
     /// Delivers the next message of a stream to its member.
-    pub fn deliver_up(&mut self, session: u64) {
+    pub fn deliver_to_member(&mut self, session: u64) {
         let Some(stream) = self.streams.get_mut(&session).filter(|s| !s.blocked) else {
             return;
         };
-        let Some((sent, message)) = stream.queue.pop_front() else {
+        let Some((sent_at, message)) = stream.queue.pop_front() else {
             return;
         };
         let to = stream.to;
-        let who = stream.who.clone();
-        let node = self.nodes.get(&who.node);
-        let present = node.is_some_and(|n| n.session.is_some_and(|(s, _)| s == session));
+        let sender = stream.sender.clone();
+        let node = self.nodes.get(&sender.node);
+        let is_current_stream = node.is_some_and(|node| node.has_session(session));
         // Only the current leader can judge an agent without a spec, because such an agent follows no generation to
         // compare.
-        let strange = node.is_some_and(|n| n.machine.is_strange || n.agent.record.spec.is_none());
-        if !present {
+        let needs_leader =
+            node.is_some_and(|n| n.machine.is_unaccepted || n.agent.ledger.spec.is_none());
+        if !is_current_stream {
             self.count("late message of a former stream");
         }
-        let now = self.now;
         let member = &mut self.members[to];
-        if !member.leads || (strange && to != self.leader) {
-            return self.hang_up(session);
+        if !member.leads || (needs_leader && to != self.leader) {
+            return self.close_stream(session);
         }
-        let (status, hello) = match message {
-            Up::Beat => {
-                if member.beat(&who, now) {
-                    return self.down.push((who.node, session, Down::Ack(sent)));
+
+        match message {
+            ToMember::Heartbeat => {
+                if member.accept_heartbeat(&sender, self.now) {
+                    self.to_agents.push(Envelope {
+                        node: sender.node,
+                        session,
+                        message: ToAgent::Ack(sent_at),
+                    });
+                } else {
+                    self.close_stream(session);
                 }
-                return self.hang_up(session);
             }
-            Up::Hello(_, fence) if fence > (member.state.epoch, member.state.generation) => {
-                self.count("agent ahead of a deposed leader");
-                return self.hang_up(session);
-            }
-            Up::Hello(ref status, fence)
-                if let Some(
-                    arrival @ (Arrival::New(_) | Arrival::Clone(_) | Arrival::Early(_)),
-                ) = member.arrival(&who, status, fence.1, now) =>
-            {
-                match arrival {
-                    Arrival::New(command) => {
-                        return self.register(to, *command, who, true, status.clone());
-                    }
-                    Arrival::Clone(_) => {
-                        member.inventory.found_clone(&who.node, member.clock(now));
-                        self.count("pod taken for a clone");
-                    }
-                    _ => self.count("pod waits for a lease"),
-                }
-                return self.hang_up(session);
-            }
-            Up::Hello(_, fence) if let Some(why) = member.refuses(&who, fence.1, now) => {
-                self.count(match why {
-                    RejectReason::Installation => "another installation refused",
-                    RejectReason::Decommissioned => "decommissioned one refused",
-                    RejectReason::RolledBack | RejectReason::Epoch => {
-                        "one that was set back refused"
-                    }
-                });
-                return self.hang_up(session);
-            }
-            Up::Hello(status, _) => (status, true),
-            Up::Status(status) => (status, false),
+            ToMember::Hello(status, fence) => self.receive_hello(
+                to,
+                StatusReport {
+                    sender,
+                    is_hello: true,
+                    status,
+                },
+                fence,
+            ),
+            ToMember::Status(status) => self.receive_report(
+                to,
+                StatusReport {
+                    sender,
+                    is_hello: false,
+                    status,
+                },
+            ),
+        }
+    }
+
+    /// Lets the member decide whether it accepts the agent that opens a stream.
+    fn receive_hello(&mut self, to: usize, report: StatusReport, fence: Fence) {
+        let sender = &report.sender;
+        let member = &self.members[to];
+        let member_fence = Fence {
+            epoch: member.state.epoch,
+            generation: member.state.generation,
         };
-        match member.registration(&who, &status) {
-            Some(command) => self.register(to, command, who, hello, status),
-            None => {
-                let taken = member.take(&who, hello, status, now);
-                self.heard(&who, to, taken);
+        if fence > member_fence {
+            self.count("agent ahead of a deposed leader");
+            return self.close_stream(sender.session);
+        }
+
+        let refusal = match member.arrival(sender, &report.status, fence.generation, self.now) {
+            Some(Arrival::New(command)) => return self.register(to, *command, report),
+            Some(Arrival::Clone(_)) => {
+                member
+                    .inventory
+                    .found_clone(&sender.node, member.clock(self.now));
+                "pod taken for a clone"
             }
+            Some(Arrival::Early(_)) => "pod waits for a lease",
+            _ => match member.reject_if_unknown(sender, fence.generation, self.now) {
+                None => return self.receive_report(to, report),
+                Some(RejectReason::Installation) => "another installation refused",
+                Some(RejectReason::Decommissioned) => "decommissioned one refused",
+                Some(RejectReason::RolledBack | RejectReason::Epoch) => {
+                    "one that was set back refused"
+                }
+            },
+        };
+        self.count(refusal);
+        self.close_stream(sender.session);
+    }
+
+    fn receive_report(&mut self, to: usize, report: StatusReport) {
+        let sender = report.sender.clone();
+        let member = &mut self.members[to];
+        if let Some(command) = member.registration(&sender, &report.status) {
+            self.register(to, command, report);
+        } else if member.accept_report(report, self.now) {
+            self.mark_accepted(&sender, to);
+        } else {
+            self.close_stream(sender.session);
         }
     }
 
     /// Proposes the command that the agent's report waits for.
-    fn register(&mut self, to: usize, command: Command, who: Who, hello: bool, status: NodeStatus) {
-        if let Some(stream) = self.streams.get_mut(&who.session) {
+    fn register(&mut self, to: usize, command: Command, report: StatusReport) {
+        if let Some(stream) = self.streams.get_mut(&report.sender.session) {
             stream.blocked = true;
         }
-        self.propose(to, vec![command], Some((who, hello, status)));
+        self.propose(to, vec![command], Some(report));
     }
 
-    /// Handles the member's decision whether to accept an agent's report.
-    pub fn heard(&mut self, who: &Who, by: usize, taken: bool) {
-        if !taken {
-            return self.hang_up(who.session);
-        }
-        let node = self
-            .nodes
-            .get_mut(&who.node)
-            .filter(|n| n.agent.record.nonce == who.nonce);
-        if let Some(node) = node.filter(|_| by == self.leader) {
-            node.machine.is_strange = false;
+    /// Continues a stream whose registration was committed.
+    pub fn resume_stream(&mut self, to: usize, report: StatusReport) {
+        let sender = report.sender.clone();
+        let member = &mut self.members[to];
+        let is_accepted = member.leads && member.accept_report(report, self.now);
+        let needs_leader = is_pod(&sender.node)
+            || self
+                .nodes
+                .get(&sender.node)
+                .is_some_and(|node| node.machine.is_unaccepted);
+        match self.streams.get_mut(&sender.session) {
+            Some(stream) if is_accepted && (!needs_leader || to == self.leader) => {
+                stream.blocked = false;
+                self.mark_accepted(&sender, to);
+            }
+            _ => self.close_stream(sender.session),
         }
     }
 
-    pub fn deliver_down(&mut self, index: usize, keep: bool) {
-        let (id, session, message) = if keep {
-            let (id, session, message) = &self.down[index];
-            let Down::Spec(spec) = message else { return };
-            (id.clone(), *session, Down::Spec(spec.clone()))
-        } else {
-            self.down.remove(index)
-        };
+    /// A machine belongs to the cluster once the current leader has accepted its report.
+    fn mark_accepted(&mut self, sender: &AgentIdentity, member: usize) {
+        if member == self.leader
+            && let Some(node) = self.nodes.get_mut(&sender.node)
+            && node.agent.ledger.nonce == sender.nonce
+        {
+            node.machine.is_unaccepted = false;
+        }
+    }
+
+    /// Delivers the message at this index of those in flight.
+    pub fn deliver_to_agent(&mut self, index: usize) {
+        let envelope = self.to_agents.remove(index);
+        self.receive_at_agent(envelope);
+    }
+
+    /// Delivers a spec and also leaves it in flight. Does nothing for other messages.
+    pub fn deliver_copy_of_spec(&mut self, index: usize) {
+        let envelope = &self.to_agents[index];
+        if let ToAgent::Spec(spec) = &envelope.message {
+            self.receive_at_agent(Envelope {
+                node: envelope.node.clone(),
+                session: envelope.session,
+                message: ToAgent::Spec(spec.clone()),
+            });
+        }
+    }
+
+    fn receive_at_agent(&mut self, envelope: Envelope) {
+        let Envelope {
+            node: id,
+            session,
+            message,
+        } = envelope;
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };
-        let present = node.session.is_some_and(|(s, _)| s == session);
+        let is_current_stream = node.has_session(session);
         let Some(process) = &mut node.agent.process else {
             return;
         };
         match message {
             // A former stream may be that of another pod of this name.
-            Down::Spec(_) if is_pod(&id) && !present => {}
+            ToAgent::Spec(_) if is_pod(&id) && !is_current_stream => {}
             // A spec may come by any stream, because the agent's fence decides.
-            Down::Spec(spec) => process.inbox.push_back(*spec),
-            Down::Ack(sent) if present => {
-                process.lease_until = process.lease_until.max(sent.plus_ms(LEASE))
+            ToAgent::Spec(spec) => process.inbox.push_back(*spec),
+            ToAgent::Ack(sent_at) if is_current_stream => {
+                process.lease_until = process.lease_until.max(sent_at.plus_ms(LEASE_MS))
             }
-            Down::Ack(_) => {}
+            ToAgent::Ack(_) => {}
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Ephemeral nodes, here called pods: they start, stop, crash, vanish and return. `churn.rs` has their invariants.
+//! Simulates ephemeral nodes, here called *pods*: they start, stop, crash, vanish and return.
+//!
+//! A pod gets its first spec at the boot gate, before Kong starts. When it ends, it may send a
+//! *goodbye*, which asks the leader to forget it. `churn.rs` has the invariants of pods.
 
 use std::collections::BTreeMap;
 
@@ -15,14 +18,14 @@ use kctl_shared::time::Timestamp;
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
-use super::agent::{Agent, in_use};
+use super::agent::{Agent, plugins_in_use};
 use super::control::group;
-use super::laws::Law;
+use super::laws::Violation;
 use super::machine::Machine;
-use super::world::{Node, World};
+use super::world::{MAX_NODES, Node, World};
 
 /// Events that must happen in a large number of schedules.
-pub const WANTED: [&str; 19] = [
+pub const REQUIRED_FAULTS: [&str; 19] = [
     "pod started",
     "pod started from a lagging member",
     "pod under a former name",
@@ -44,15 +47,16 @@ pub const WANTED: [&str; 19] = [
     "succeeded without a silent pod",
 ];
 
-const MOST_NODES: usize = 4;
 /// Short, so that a schedule sees pods forgotten.
 const FORGET_AFTER_MS: u64 = 30_000;
 
+/// How a schedule uses pods, and the pods that are not running normally.
 #[derive(Debug, Default)]
 pub struct Pods {
     /// The share of new nodes that are pods. Most schedules have none.
     share: f64,
-    /// The share of events that are a whole round without faults, so that operations get far between two pods.
+    /// The share of events that are a whole round without faults. It lets operations make progress
+    /// between two changes of pods.
     pace: f64,
     /// Containers that have ended, with their disks.
     ended: Vec<(NodeId, Node)>,
@@ -63,19 +67,20 @@ pub struct Pods {
 }
 
 impl Pods {
+    /// Every fifth seed has pods. These seeds cycle through all combinations of share and pace.
     pub fn of(seed: u64) -> Self {
-        if seed % 5 != 4 || super::ONCE_FAILED.contains(&seed) {
+        if seed % 5 != 4 || super::REGRESSION_SEEDS.contains(&seed) {
             return Self::default();
         }
-        let pick = |among: [f64; 3], by: u64| among[(seed / by % 3) as usize];
+        let variant = (seed / 5) as usize;
         Self {
-            share: pick([1.0, 1.0, 0.5], 5),
-            pace: pick([0.0, 0.05, 0.15], 15),
+            share: [1.0, 1.0, 0.5][variant % 3],
+            pace: [0.0, 0.05, 0.15][variant / 3 % 3],
             ..Self::default()
         }
     }
 
-    pub fn exist(&self) -> bool {
+    pub fn are_enabled(&self) -> bool {
         self.share > 0.0
     }
 
@@ -84,38 +89,39 @@ impl Pods {
     }
 }
 
+/// Pods are named `p1`, `p2`, …, and other nodes `n0`, `n1`, ….
 pub fn is_pod(id: &NodeId) -> bool {
     id.as_str().starts_with('p')
 }
 
 impl Node {
-    fn start(&self) -> AgentStart {
+    fn agent_start(&self) -> AgentStart {
         AgentStart {
-            nonce: self.agent.record.nonce.clone(),
-            boot: self.agent.record.boot,
+            nonce: self.agent.ledger.nonce.clone(),
+            boot: self.agent.ledger.boot,
         }
     }
 
-    /// What the agent of a pod says about itself.
+    /// What the agent of a pod tells a member, including the plugins that it has or is about to fetch.
     pub fn introduction(&self) -> EphemeralAgent {
         let specs = self
             .agent
             .process
             .iter()
-            .flat_map(|p| p.record.spec.iter().chain(&p.inbox));
-        let coming = specs
+            .flat_map(|p| p.ledger.spec.iter().chain(&p.inbox));
+        let to_be_fetched = specs
             .flat_map(|spec| &spec.plugins)
             .filter(|(_, plugin)| !plugin.staged.is_empty());
         let plugins = self
             .machine
             .stored
             .keys()
-            .chain(coming.map(|(name, _)| name))
+            .chain(to_be_fetched.map(|(name, _)| name))
             .cloned()
             .collect();
         EphemeralAgent {
             group: group(),
-            start: self.start(),
+            start: self.agent_start(),
             forget_after_ms: FORGET_AFTER_MS,
             plugins,
         }
@@ -124,9 +130,9 @@ impl Node {
 
 impl World {
     /// Lets pods come and go. Returns whether that was the whole event.
-    pub fn churn(&mut self) -> Result<bool, Law> {
+    pub fn churn_pods(&mut self) -> Result<bool, Violation> {
         if self.rng.random_bool(0.05) {
-            self.time_out();
+            self.close_dead_streams();
         }
         if self.rng.random_bool(0.05) {
             self.deliver_goodbye();
@@ -134,14 +140,14 @@ impl World {
         self.end_absences();
 
         if self.nodes.is_empty() {
-            self.calm_round()?;
+            self.run_round()?;
             if self.rng.random_bool(0.1) {
                 self.join();
             }
         } else if self.rng.random_bool(self.pods.pace) {
-            self.calm_round()?;
+            self.run_round()?;
         } else if self.rng.random_bool(0.025) {
-            self.befall_pod();
+            self.random_pod_event();
         } else {
             return Ok(false);
         }
@@ -149,38 +155,38 @@ impl World {
     }
 
     /// What happens to pods in a round without new faults.
-    pub fn tend_pods(&mut self) {
+    pub fn update_pods(&mut self) {
         self.end_absences();
         if !self.chaos {
-            self.time_out();
+            self.close_dead_streams();
             self.deliver_goodbye();
         }
     }
 
     /// Whether the pod has yet to arrive or to return.
     pub fn is_awaited(&self, id: &NodeId) -> bool {
-        is_pod(id) && (self.pods.is_away(id) || self.nodes[id].machine.is_strange)
+        is_pod(id) && (self.pods.is_away(id) || self.nodes[id].machine.is_unaccepted)
     }
 
-    /// Starts a pod, if the next node is one.
-    pub fn joins_as_pod(&mut self, admin: bool) -> bool {
-        let is_pod = self.pods.exist() && self.rng.random_bool(self.pods.share);
+    /// Decides whether the next node is a pod, and starts it if so. Returns whether it was one.
+    pub fn try_join_as_pod(&mut self, has_admin_api: bool) -> bool {
+        let is_pod = self.pods.are_enabled() && self.rng.random_bool(self.pods.share);
         if is_pod {
             let id = self.name_for_pod();
-            self.start_pod(id, admin);
+            self.start_pod(id, has_admin_api);
         }
         is_pod
     }
 
-    fn befall_pod(&mut self) {
-        let has_room = self.nodes.len() < MOST_NODES;
+    fn random_pod_event(&mut self) {
+        let has_room = self.nodes.len() < MAX_NODES;
         let pods: Vec<_> = self.nodes.keys().filter(|id| is_pod(id)).cloned().collect();
         // The first pod is most often the canary or the applier.
-        let any = pods.iter().choose(&mut self.rng);
+        let random_choice = pods.iter().choose(&mut self.rng);
         let pod = if self.rng.random_bool(0.3) {
             pods.first()
         } else {
-            any
+            random_choice
         };
 
         match (self.rng.random_range(0..20), pod) {
@@ -192,7 +198,7 @@ impl World {
                 self.restart_container();
             }
             (12, Some(id)) => self.end_pod(id, "pod vanished", None),
-            (13..17, Some(id)) => self.send_away(id),
+            (13..17, Some(id)) => self.cut_off_pod(id),
             (17 | 18, Some(id)) => self.replace_pod(id),
             (19, Some(_)) => {
                 pods.iter()
@@ -206,77 +212,51 @@ impl World {
     }
 
     fn name_for_pod(&mut self) -> NodeId {
-        let free = self
+        let free_names = self
             .pods
             .ended
             .iter()
             .map(|(id, _)| id)
             .filter(|id| !self.nodes.contains_key(*id));
-        match free
-            .choose(&mut self.rng)
-            .cloned()
-            .filter(|_| self.rng.random_bool(0.5))
-        {
-            Some(id) => {
+        match free_names.choose(&mut self.rng).cloned() {
+            Some(id) if self.rng.random_bool(0.5) => {
                 self.count("pod under a former name");
                 id
             }
-            None => NodeId::parse(&format!("p{}", self.serial())).unwrap(),
+            _ => NodeId::parse(&format!("p{}", self.next_serial())).unwrap(),
         }
     }
 
-    fn start_pod(&mut self, id: NodeId, admin: bool) {
-        let nonce = nonce::ephemeral(&group(), self.serial());
-        let mut record = LedgerState::default();
-        let mut machine = Machine::new(admin);
+    fn start_pod(&mut self, id: NodeId, has_admin_api: bool) {
+        let nonce = nonce::ephemeral(&group(), self.next_serial());
+        let mut ledger = LedgerState::default();
+        let mut machine = Machine::new(has_admin_api);
 
         let others = self
             .nodes
             .values()
             .chain(self.pods.ended.iter().map(|(_, node)| node));
-        if let Some(other) = others
-            .choose(&mut self.rng)
-            .filter(|_| self.rng.random_bool(0.3))
+        if let Some(other) = others.choose(&mut self.rng)
+            && self.rng.random_bool(0.3)
         {
-            let Machine {
-                conf,
-                prepared,
-                stored,
-                link_dirs,
-                ..
-            } = other.machine.clone();
-            (record, machine) = (
-                other.agent.record.clone(),
-                Machine {
-                    conf,
-                    prepared,
-                    stored,
-                    link_dirs,
-                    ..machine
-                },
-            );
+            ledger = other.agent.ledger.clone();
+            machine.conf = other.machine.conf.clone();
+            machine.prepared = other.machine.prepared.clone();
+            machine.stored = other.machine.stored.clone();
+            machine.link_dirs = other.machine.link_dirs.clone();
             self.count("pod with a copied disk");
         }
-        record.start_over(nonce);
-        record.node = Some(id.clone());
+        ledger.start_over(nonce);
+        ledger.node = Some(id.clone());
         machine.stop();
 
         self.count("pod started");
-        self.say(|| format!("{id} starts, Admin API: {admin}"));
+        self.add_trace(|| format!("{id} starts, Admin API: {has_admin_api}"));
         let agent = Agent {
-            record,
+            ledger,
             process: None,
         };
-        self.run_container(
-            id,
-            Node {
-                machine,
-                agent,
-                session: None,
-                memory: None,
-                beat_at: Timestamp(0),
-            },
-        );
+        self.run_container(id, Node::new(machine, agent));
     }
 
     /// Starts the container that ended last again, with its disk.
@@ -289,17 +269,20 @@ impl World {
             return;
         };
         self.count("container restarted");
-        self.say(|| format!("{id} starts again"));
+        self.add_trace(|| format!("{id} starts again"));
         self.run_container(id, node);
     }
 
     /// Passes the boot gate with the spec of any member, then starts Kong and the agent.
     fn run_container(&mut self, id: NodeId, mut node: Node) {
         node.agent.start();
-        let any = self.rng.random_range(0..self.members.len());
-        let knows_group = self.members[any].state.groups.contains_key(&group());
+        let random_choice = self.random_member();
+        let knows_group = self.members[random_choice]
+            .state
+            .groups
+            .contains_key(&group());
         let member = if knows_group && self.chaos {
-            any
+            random_choice
         } else {
             self.leader
         };
@@ -308,22 +291,22 @@ impl World {
         }
 
         let state = &self.members[member].state;
-        let nonce = node.start().nonce;
+        let nonce = node.agent_start().nonce;
         let offered = boot_spec(state, &id, node.introduction());
         check_boot_spec(state, &id, node.introduction(), &offered);
         let is_revoked = state.gone.get(&id).is_some_and(|gone| gone.nonce == nonce);
-        let record = &mut node.agent.process.as_mut().unwrap().record;
-        if !is_revoked && record.admits(&offered) == Ok(true) {
-            record.follow(offered);
+        let ledger = &mut node.agent.process.as_mut().unwrap().ledger;
+        if !is_revoked && ledger.admits(&offered) == Ok(true) {
+            ledger.follow(offered);
         }
-        node.agent.record = record.clone();
-        if let Some(spec) = node.agent.record.spec.clone() {
-            node.boot_gate(&spec);
+        node.agent.ledger = ledger.clone();
+        if let Some(spec) = node.agent.ledger.spec.clone() {
+            node.pass_boot_gate(&spec);
         }
 
-        node.machine.start(&in_use(&self.entities));
-        node.machine.is_strange = self
-            .truth
+        node.machine.start(&plugins_in_use(&self.entities));
+        node.machine.is_unaccepted = self
+            .cluster
             .nodes
             .get(&id)
             .is_some_and(|known| known.nonce != nonce);
@@ -331,21 +314,25 @@ impl World {
     }
 
     /// Ends the pod's Kong and agent. Messages that it has sent may still arrive.
-    fn end_pod(&mut self, id: &NodeId, how: &'static str, goodbye: Option<Departure>) {
+    fn end_pod(&mut self, id: &NodeId, label: &'static str, goodbye: Option<Departure>) {
         let Some(mut node) = self.nodes.remove(id) else {
             return;
         };
-        self.count(how);
-        self.say(|| format!("{id} ends"));
-        if let Some((session, _)) = node.session.take().filter(|_| self.rng.random_bool(0.7)) {
-            self.hang_up(session);
+        self.count(label);
+        self.add_trace(|| format!("{id} ends"));
+        if let Some(session) = node.session.take()
+            && self.rng.random_bool(0.7)
+        {
+            self.close_stream(session.id);
         }
         node.machine.stop();
         node.agent.process = None;
 
-        if let Some(cause) = goodbye.filter(|_| !self.pods.is_away(id)) {
+        if let Some(cause) = goodbye
+            && !self.pods.is_away(id)
+        {
             let change = EphemeralChange::Forget {
-                start: node.start(),
+                start: node.agent_start(),
                 cause,
             };
             self.pods.goodbyes.push(Command::ChangeEphemeral {
@@ -360,13 +347,14 @@ impl World {
         self.pods.ended.push((id.clone(), node));
     }
 
-    /// Starts another pod under the name of one that is cut off for good, and works until its lease expires.
+    /// Starts another pod under the name of a running one. The former pod is cut off for good, but
+    /// works until its lease expires.
     fn replace_pod(&mut self, id: &NodeId) {
         let former = &self.nodes[id];
-        let admin = former.machine.admin;
-        self.ghost.churn.displaced(id, former);
+        let has_admin_api = former.machine.has_admin_api;
+        self.checker.churn.note_replacement(id, former);
         self.end_pod(id, "pod replaced while it runs", None);
-        self.start_pod(id.clone(), admin);
+        self.start_pod(id.clone(), has_admin_api);
     }
 
     fn deliver_goodbye(&mut self) {
@@ -384,11 +372,11 @@ impl World {
         self.propose(self.leader, vec![goodbye], None);
     }
 
-    fn send_away(&mut self, id: &NodeId) {
+    fn cut_off_pod(&mut self, id: &NodeId) {
         self.count("pod cut off");
-        self.say(|| format!("{id} is cut off"));
-        if let Some((session, _)) = self.nodes[id].session {
-            self.hang_up(session);
+        self.add_trace(|| format!("{id} is cut off"));
+        if let Some(session) = self.nodes[id].session {
+            self.close_stream(session.id);
         }
         let ms = self.rng.random_range(10_000..2 * FORGET_AFTER_MS);
         self.pods.away.insert(id.clone(), self.now.plus_ms(ms));
@@ -399,35 +387,31 @@ impl World {
     }
 
     /// Members notice which streams of pods are dead.
-    fn time_out(&mut self) {
-        let is_dead = |id: &NodeId, session: u64| {
-            is_pod(id)
-                && self
+    fn close_dead_streams(&mut self) {
+        let mut dead_streams = Vec::new();
+        for (index, member) in self.members.iter().enumerate() {
+            for (id, server_side) in &member.sessions {
+                let session = server_side.session;
+                let is_alive = self
                     .nodes
                     .get(id)
-                    .and_then(|node| node.session)
-                    .is_none_or(|(own, _)| own != session)
-        };
-        let served = self.members.iter().enumerate().flat_map(|(n, member)| {
-            member
-                .sessions
-                .iter()
-                .map(move |(id, served)| (n, id.clone(), served.session))
-        });
-        let dead: Vec<_> = served
-            .filter(|(_, id, session)| is_dead(id, *session))
-            .collect();
-        for (member, id, session) in dead {
-            self.hang_up(session);
-            self.ended(session, member, &id);
+                    .is_some_and(|node| node.has_session(session));
+                if is_pod(id) && !is_alive {
+                    dead_streams.push((index, id.clone(), session));
+                }
+            }
+        }
+        for (member, id, session) in dead_streams {
+            self.close_stream(session);
+            self.close_server_side(session, member, &id);
         }
     }
 
     /// Follows a committed change of a pod, as the leader and the invariants need it.
-    pub fn pod_changed(&mut self, id: &NodeId, change: &EphemeralChange) {
+    pub fn react_to_pod_change(&mut self, id: &NodeId, change: &EphemeralChange) {
         match change {
             EphemeralChange::Arrive { agent, .. } => {
-                if self.ghost.churn.has_returned(agent) {
+                if self.checker.churn.has_returned(agent) {
                     self.count("pod returned");
                 }
             }
@@ -439,9 +423,9 @@ impl World {
             EphemeralChange::Forget { .. } => self.members[self.leader].inventory.end_lease(id),
         }
         if let Some(node) = self.nodes.get_mut(id) {
-            let known = self.truth.nodes.get(id);
-            node.machine.is_strange =
-                known.is_some_and(|known| known.nonce != node.agent.record.nonce);
+            let known = self.cluster.nodes.get(id);
+            node.machine.is_unaccepted =
+                known.is_some_and(|known| known.nonce != node.agent.ledger.nonce);
         }
     }
 }
@@ -456,7 +440,7 @@ fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, off
         return;
     }
 
-    let mut arrived = state.clone();
+    let mut state_after_arrival = state.clone();
     let at = LogStamp {
         index: state.generation,
         offset: 0,
@@ -467,22 +451,17 @@ fn check_boot_spec(state: &ClusterState, id: &NodeId, agent: EphemeralAgent, off
         facts: <_>::default(),
         replaces: known_since(state, id),
     };
-    if apply(
-        &mut arrived,
-        at,
-        Command::ChangeEphemeral {
-            node: id.clone(),
-            change,
-        },
-    )
-    .is_ok()
-    {
+    let command = Command::ChangeEphemeral {
+        node: id.clone(),
+        change,
+    };
+    if apply(&mut state_after_arrival, at, command).is_ok() {
         assert_eq!(
             *offered,
             NodeSpec {
                 task: None,
                 configs: None,
-                ..node_spec(&arrived, id)
+                ..node_spec(&state_after_arrival, id)
             }
         );
     }

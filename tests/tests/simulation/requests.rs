@@ -1,4 +1,5 @@
-//! Requests of users, expanded like in the API from the state that the member knows.
+//! Turns the requests of simulated users into commands, as the API does. Each function works on the
+//! state that one member knows, which may be out of date, and returns `None` for an impossible request.
 
 use std::collections::BTreeMap;
 
@@ -33,17 +34,17 @@ pub fn install(
     state: &ClusterState,
     plugin: &PluginName,
     version: u32,
-    ask: &Ask,
+    options: &RequestOptions,
 ) -> Option<Vec<Command>> {
     let release = digest(plugin, version);
-    let operation = bring(state, plugin, release, ask)?;
+    let operation = install_operation(state, plugin, release, options)?;
     let register = Command::RegisterRelease {
         release: Release {
             plugin: plugin.clone(),
             version: format!("{version}.0.0"),
             digest: release,
             files: Vec::new(),
-            registered_at: ask.now,
+            registered_at: options.now,
             retained: false,
             signatures: Default::default(),
             origin: None,
@@ -61,22 +62,19 @@ pub fn install(
 }
 
 /// An operation that installs a registered release on all nodes.
-fn bring(
+fn install_operation(
     state: &ClusterState,
     plugin: &PluginName,
     release: Digest,
-    ask: &Ask,
+    options: &RequestOptions,
 ) -> Option<Operation> {
-    let present = state.plugin(&group(), plugin);
-    let previous = present.and_then(|p| p.release);
-    if previous == Some(release) || present.is_some_and(|p| p.operation.is_some()) {
+    let installed = state.plugin(&group(), plugin);
+    let previous = installed.and_then(|p| p.release);
+    if previous == Some(release) || installed.is_some_and(|p| p.operation.is_some()) {
         return None;
     }
-    let nodes: Vec<NodeId> = state
-        .staying_in(&group())
-        .map(|(id, _)| id.clone())
-        .collect();
-    let steps = runbook::install(state, &nodes, &ask.waves).ok()?;
+    let nodes = staying_nodes(state);
+    let steps = runbook::install(state, &nodes, &options.waves).ok()?;
     let kind = if previous.is_some() {
         OperationKind::Upgrade
     } else {
@@ -87,27 +85,32 @@ fn bring(
         release,
         previous,
         steps,
-        ..blank(plugin, ask)
+        ..base_operation(plugin, options)
     })
 }
 
 /// Undoes the plugin's newest operation. If that was a removal, its entities are restored too.
-pub fn undo(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<Command>> {
+pub fn undo(
+    state: &ClusterState,
+    plugin: &PluginName,
+    options: &RequestOptions,
+) -> Option<Vec<Command>> {
     let record = state.groups.get(&group())?;
     let history = record.history.get(plugin)?;
     let newest = history.last()?;
-    let wanted = if newest.is_removal() {
+    // Undoing a removal brings its release back. Any other undo returns to the entry before.
+    let target_entry = if newest.is_removal() {
         newest
     } else {
         history.iter().rev().nth(1)?
     };
-    if (wanted.is_removal() && wanted.number != newest.number)
-        || !state.releases.contains_key(&wanted.release)
+    if (target_entry.is_removal() && target_entry.number != newest.number)
+        || !state.releases.contains_key(&target_entry.release)
     {
         return None;
     }
-    let mut operation = bring(state, plugin, wanted.release, ask)?;
-    operation.undo_to = Some(wanted.number);
+    let mut operation = install_operation(state, plugin, target_entry.release, options)?;
+    operation.undo_to = Some(target_entry.number);
     if let Some(removal) = taken_away(record, plugin) {
         operation.entities.clone_from(&removal.entities);
         operation.saved.clone_from(&removal.saved);
@@ -118,27 +121,29 @@ pub fn undo(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<
     }])
 }
 
-pub fn remove(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Vec<Command>> {
-    let present = state
+/// Removes the plugin from all nodes. That needs a node with an Admin API.
+pub fn remove(
+    state: &ClusterState,
+    plugin: &PluginName,
+    options: &RequestOptions,
+) -> Option<Vec<Command>> {
+    let installed = state
         .plugin(&group(), plugin)
         .filter(|p| p.operation.is_none())?;
-    let release = present.release?;
+    let release = installed.release?;
     if !state
         .staying_in(&group())
         .any(|(_, n)| n.facts.has_admin_api)
     {
         return None;
     }
-    let nodes: Vec<NodeId> = state
-        .staying_in(&group())
-        .map(|(id, _)| id.clone())
-        .collect();
-    let steps = runbook::remove(state, &nodes, &ask.waves).ok()?;
+    let nodes = staying_nodes(state);
+    let steps = runbook::remove(state, &nodes, &options.waves).ok()?;
     let operation = Operation {
         kind: OperationKind::Remove,
         release,
         steps,
-        ..blank(plugin, ask)
+        ..base_operation(plugin, options)
     };
     Some(vec![Command::StartOperation {
         operation: Box::new(operation),
@@ -146,7 +151,7 @@ pub fn remove(state: &ClusterState, plugin: &PluginName, ask: &Ask) -> Option<Ve
 }
 
 /// Combines requests for several plugins into one batch.
-pub fn together(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> Vec<Command> {
+pub fn into_batch(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut operations = Vec::new();
     for command in requests.into_iter().flatten() {
@@ -182,8 +187,16 @@ pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
     })
 }
 
+fn staying_nodes(state: &ClusterState) -> Vec<NodeId> {
+    state
+        .staying_in(&group())
+        .map(|(id, _)| id.clone())
+        .collect()
+}
+
+/// The id and the rollout policy that a user gives an operation.
 #[derive(Clone)]
-pub struct Ask {
+pub struct RequestOptions {
     pub id: OperationId,
     pub now: Timestamp,
     pub waves: Vec<String>,
@@ -191,9 +204,10 @@ pub struct Ask {
     pub node_deadline_ms: u64,
 }
 
-fn blank(plugin: &PluginName, ask: &Ask) -> Operation {
+/// An operation with defaults, in which the caller fills in kind, release and steps.
+fn base_operation(plugin: &PluginName, options: &RequestOptions) -> Operation {
     Operation {
-        id: ask.id.clone(),
+        id: options.id.clone(),
         kind: OperationKind::Install,
         plugin: plugin.clone(),
         group: group(),
@@ -203,16 +217,16 @@ fn blank(plugin: &PluginName, ask: &Ask) -> Operation {
         previous_version: String::new(),
         previous: None,
         policy: Policy {
-            waves: ask.waves.clone(),
-            max_parallel: ask.max_parallel,
+            waves: options.waves.clone(),
+            max_parallel: options.max_parallel,
             max_failures: 0,
-            node_deadline_ms: ask.node_deadline_ms,
+            node_deadline_ms: options.node_deadline_ms,
             ..Policy::default()
         },
-        request_id: ask.id.to_string(),
+        request_id: options.id.to_string(),
         request_body: "b".into(),
         reason: String::new(),
-        created_at: ask.now,
+        created_at: options.now,
         finished_at: None,
         phase: Phase::Pending,
         error: None,

@@ -1,11 +1,13 @@
-//! Changes under traffic, once the faults have stopped: harm must stop a change, and nothing else may.
+//! Simulates changes under traffic, once the faults have stopped.
+//!
+//! A change that harms clients must be rolled back, and a problem that affects all nodes must not
+//! stop it (I22). The rollback must not wait for old workers (I24).
 
 use std::collections::BTreeMap;
 
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::operation::{Phase, StepKind, TrafficCheck};
 use kctl_node_agent::reconcile::AgentPolicy;
-use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::NodeSpec;
@@ -13,18 +15,27 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::{TrafficReport, WATCH_MS, Watch};
 
-use super::laws::Law;
+use super::calm::ROUND_MS;
+use super::laws::Violation;
 use super::machine::Workers;
-use super::requests::{self, Ask, digest, plugin};
+use super::requests::{self, RequestOptions, digest, plugin};
 use super::world::World;
 
 /// Versions that no other request has.
-const GOOD: u32 = 101;
-const HARMFUL: u32 = 102;
+const GOOD_VERSION: u32 = 101;
+const HARMFUL_VERSION: u32 = 102;
 /// Milliseconds between two requests to a node.
-const PAUSE_MS: u64 = 50;
+const REQUEST_INTERVAL_MS: u64 = 50;
 /// Rounds of traffic before each change.
-const PAST: usize = 12;
+const BASELINE_ROUNDS: usize = 12;
+/// Rounds between the start of a change and the outage of the upstream.
+const ROUNDS_UNTIL_OUTAGE: u64 = 4;
+
+#[derive(Clone, Copy)]
+enum Change {
+    UpgradeTo(u32),
+    Remove,
+}
 
 /// The clients of a node, and what its agent measures.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +45,7 @@ pub struct Clients {
     /// Every request gets a 5xx from then on.
     outage: Option<Timestamp>,
     /// Workers crash without this plugin.
-    needs: Option<PluginName>,
+    required_plugin: Option<PluginName>,
 }
 
 impl Clients {
@@ -45,24 +56,37 @@ impl Clients {
         workers: &Workers,
         spec: Option<&NodeSpec>,
     ) -> TrafficReport {
+        self.serve_requests(now);
+        if self.workers != *workers {
+            self.workers.clone_from(workers);
+            let reload = Slice {
+                is_reload: true,
+                ..Slice::default()
+            };
+            self.timeline.push(reload, now);
+        }
+        self.report(now, spec)
+    }
+
+    /// Adds the requests since the last measurement to the timeline.
+    fn serve_requests(&mut self, now: Timestamp) {
         let requests = if self.timeline.slices.is_empty() {
             0
         } else {
-            now.since(self.timeline.until) / PAUSE_MS
+            now.since(self.timeline.until) / REQUEST_INTERVAL_MS
         };
-        let harmful: Digest = digest(&plugin(0), HARMFUL);
+        let harmful = digest(&plugin(0), HARMFUL_VERSION);
         let fails = self.outage.is_some_and(|from| now > from)
             || self.workers.values().flatten().any(|p| p.digest == harmful);
         let crashes = self
-            .needs
+            .required_plugin
             .as_ref()
             .is_some_and(|needed| !self.workers.contains_key(needed));
-        let (successes, server_errors) = if fails { (0, requests) } else { (requests, 0) };
         let counts = Counts {
             requests,
-            successes,
-            server_errors,
-            crashes: requests.min(crashes.into()),
+            successes: if fails { 0 } else { requests },
+            server_errors: if fails { requests } else { 0 },
+            crashes: u64::from(crashes && requests > 0),
             ..Counts::default()
         };
         self.timeline.push(
@@ -72,39 +96,25 @@ impl Clients {
             },
             now,
         );
-        if self.workers != *workers {
-            self.workers.clone_from(workers);
-            self.timeline.push(
-                Slice {
-                    is_reload: true,
-                    ..Slice::default()
-                },
-                now,
-            );
-        }
+    }
 
+    /// The agent's report, with a watch since the last reload for each plugin that the spec watches.
+    fn report(&self, now: Timestamp, spec: Option<&NodeSpec>) -> TrafficReport {
         let history = self.timeline.ending_at(now);
-        let reloaded = history.reloads().next().unwrap_or(now);
-        let watch = |(plugin, grant): (&PluginName, _)| {
-            let watched_ms = now.since(reloaded).min(WATCH_MS);
-            let requests = history.since(reloaded).requests;
-            (
-                plugin.clone(),
-                Watch {
-                    grant,
+        let reloaded_at = history.reloads().next().unwrap_or(now);
+        let mut watches = BTreeMap::new();
+        if let Some(spec) = spec {
+            for plugin in spec.watch.keys() {
+                let watch = Watch {
+                    grant: spec.plugins[plugin].grant,
                     configured: true,
-                    watched_ms: Some(watched_ms),
-                    requests: Some(requests),
+                    watched_ms: Some(now.since(reloaded_at).min(WATCH_MS)),
+                    requests: Some(history.since(reloaded_at).requests),
                     ..Watch::default()
-                },
-            )
-        };
-        let watched = spec.iter().flat_map(|spec| {
-            spec.watch
-                .keys()
-                .map(|plugin| (plugin, spec.plugins[plugin].grant))
-        });
-        let watches: BTreeMap<_, _> = watched.map(watch).collect();
+                };
+                watches.insert(plugin.clone(), watch);
+            }
+        }
         TrafficReport {
             busy: true,
             watches,
@@ -115,72 +125,70 @@ impl Clients {
 }
 
 impl World {
-    pub fn change_under_traffic(&mut self) -> Result<(), Law> {
-        if self.pods.exist() || self.nodes.len() < 2 {
+    pub fn change_under_traffic(&mut self) -> Result<(), Violation> {
+        if self.pods.are_enabled() || self.nodes.len() < 2 {
             return Ok(());
         }
         self.remove_by_hand(|_, _| true);
 
-        let upgrade = |version| {
-            move |world: &Self, ask: &Ask| requests::install(&world.truth, &plugin(0), version, ask)
-        };
-        let outage = Some(self.now.plus_ms((PAST as u64 + 4) * 500));
-        self.expect(
+        // An outage that hits all nodes is not the release's fault.
+        let outage = Some(
+            self.now
+                .plus_ms((BASELINE_ROUNDS as u64 + ROUNDS_UNTIL_OUTAGE) * ROUND_MS),
+        );
+        self.expect_outcome(
             Clients {
                 outage,
                 ..Clients::default()
             },
-            upgrade(GOOD),
+            Change::UpgradeTo(GOOD_VERSION),
             Phase::Succeeded,
             "an upstream's outage",
         )?;
 
-        let id = self.expect(
+        // A harmful release fails, and gets no further than its first node.
+        let id = self.expect_outcome(
             Clients::default(),
-            upgrade(HARMFUL),
+            Change::UpgradeTo(HARMFUL_VERSION),
             Phase::Failed,
             "a release that fails requests",
         )?;
-        if self.truth.operations[&id]
-            .touched(&[StepKind::Enable])
-            .len()
-            != 1
-        {
-            return Err(Law::new(
+        let changed_nodes = self.cluster.operations[&id].touched(&[StepKind::Enable]);
+        if changed_nodes.len() != 1 {
+            return Err(Violation::new(
                 "I22",
                 format!("{id} brought a harmful release to more than its first wave"),
             ));
         }
 
-        let removal = |world: &Self, ask: &Ask| requests::remove(&world.truth, &plugin(0), ask);
-        let needs = Some(plugin(0));
-        self.expect(
+        // A removal that makes workers crash is undone.
+        let required_plugin = Some(plugin(0));
+        self.expect_outcome(
             Clients {
-                needs,
+                required_plugin,
                 ..Clients::default()
             },
-            removal,
+            Change::Remove,
             Phase::Compensated,
             "workers that need the plugin",
         )?;
+
         self.roll_back_beside_websockets()
-            .map_err(|law| Law::new("I24", law.detail))?;
+            .map_err(|violation| Violation::new("I24", violation.detail))?;
         self.count("changes under traffic");
         Ok(())
     }
 
     /// The harmful release takes the last reload that the limit on old workers allows, and no old worker ends.
-    fn roll_back_beside_websockets(&mut self) -> Result<(), Law> {
+    fn roll_back_beside_websockets(&mut self) -> Result<(), Violation> {
         for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
             machine.has_websockets = true;
             machine.long_lived_sets = AgentPolicy::default().max_old_sets - 1;
-            machine.old = vec![machine.loaded.clone(); machine.long_lived_sets];
+            machine.old_workers = vec![machine.loaded.clone(); machine.long_lived_sets];
         }
-        let harmful =
-            |world: &Self, ask: &Ask| requests::install(&world.truth, &plugin(0), HARMFUL, ask);
-        self.expect(
+        self.expect_outcome(
             Clients::default(),
-            harmful,
+            Change::UpgradeTo(HARMFUL_VERSION),
             Phase::Failed,
             "open websockets",
         )?;
@@ -193,51 +201,60 @@ impl World {
         self.converge()
     }
 
-    /// Runs a watched operation while every node has these clients.
-    fn expect(
+    /// Runs a watched operation while every node has these clients. It must end in `phase`.
+    fn expect_outcome(
         &mut self,
         clients: Clients,
-        request: impl Fn(&Self, &Ask) -> Option<Vec<Command>>,
+        change: Change,
         phase: Phase,
-        what: &str,
-    ) -> Result<OperationId, Law> {
+        situation: &str,
+    ) -> Result<OperationId, Violation> {
         for node in self.nodes.values_mut() {
             node.machine.clients = Some(Clients {
                 workers: node.machine.loaded.clone(),
                 ..clients.clone()
             });
         }
-        for _ in 0..PAST {
-            self.calm_round()?;
+        for _ in 0..BASELINE_ROUNDS {
+            self.run_round()?;
         }
 
-        let id = OperationId::new(format!("watched-{}", self.serial()));
-        let ask = Ask {
+        let id = OperationId::new(format!("watched-{}", self.next_serial()));
+        let options = RequestOptions {
             id: id.clone(),
             now: self.now,
             waves: vec!["1".into()],
             max_parallel: 1,
             node_deadline_ms: 60_000,
         };
-        let mut commands = request(self, &ask)
-            .ok_or_else(|| Law::new("serves", format!("no request with {what}")))?;
+        let commands = match change {
+            Change::UpgradeTo(version) => {
+                requests::install(&self.cluster, &plugin(0), version, &options)
+            }
+            Change::Remove => requests::remove(&self.cluster, &plugin(0), &options),
+        };
+        let mut commands = commands
+            .ok_or_else(|| Violation::new("serves", format!("no request with {situation}")))?;
         if let Some(Command::StartOperation { operation }) = commands.last_mut() {
             operation.policy.traffic = TrafficCheck::Enforce;
         }
         self.propose(self.leader, commands, None);
         self.converge()?;
 
-        let ended = self
-            .truth
+        let outcome = self
+            .cluster
             .operations
             .get(&id)
             .map(|operation| (operation.phase, operation.error.clone()));
-        if ended.as_ref().is_some_and(|(ended, _)| *ended == phase) {
+        if outcome
+            .as_ref()
+            .is_some_and(|(outcome, _)| *outcome == phase)
+        {
             return Ok(id);
         }
-        Err(Law::new(
+        Err(Violation::new(
             "I22",
-            format!("with {what}, {id} ended as {ended:?}"),
+            format!("with {situation}, {id} ended as {outcome:?}"),
         ))
     }
 }

@@ -1,0 +1,137 @@
+//! What users do in the simulation: they request operations, abort them, and delete entities by hand.
+
+use std::collections::BTreeSet;
+
+use kctl_control_plane::state::{ClusterState, Command};
+use kctl_shared::name::PluginName;
+use kctl_shared::operation_id::OperationId;
+use rand::RngExt as _;
+
+use super::control::group;
+use super::requests::{self, PLUGINS, RequestOptions, plugin};
+use super::world::World;
+
+impl World {
+    fn random_options(&mut self, member: usize) -> RequestOptions {
+        let serial = self.next_serial();
+        let waves: &[&str] = match self.rng.random_range(0..3) {
+            0 => &["100%"],
+            1 => &["1", "100%"],
+            _ => &["1", "25%", "100%"],
+        };
+        RequestOptions {
+            id: OperationId::new(format!("op-{serial}")),
+            now: self.members[member].clock(self.now),
+            waves: waves.iter().map(|w| (*w).to_owned()).collect(),
+            max_parallel: self.rng.random_range(1..=2),
+            node_deadline_ms: [20_000, 60_000, 600_000][self.rng.random_range(0..3)],
+        }
+    }
+
+    /// Sends a random request to this member. Returns the operation's id, if the request was possible.
+    pub fn request(&mut self, member: usize) -> Option<OperationId> {
+        let options = self.random_options(member);
+        let plugin = plugin(self.rng.random_range(0..PLUGINS.len()));
+        let version = self.rng.random_range(1..=3);
+        let is_removal = self.rng.random_bool(0.45);
+        let is_undo = self.rng.random_bool(0.15);
+        let is_batch = self.rng.random_bool(0.25);
+
+        if is_batch {
+            return self.request_batch(member, &options, |state, plugin, options| {
+                if is_removal {
+                    requests::remove(state, plugin, options)
+                } else {
+                    requests::install(state, plugin, version, options)
+                }
+            });
+        }
+
+        let state = &self.members[member].state;
+        let is_installed = state
+            .groups
+            .values()
+            .any(|group| group.plugins.contains_key(&plugin));
+        let commands = if is_undo && let Some(undo) = requests::undo(state, &plugin, &options) {
+            undo
+        } else if is_removal && is_installed {
+            requests::remove(state, &plugin, &options)?
+        } else {
+            requests::install(state, &plugin, version, &options)?
+        };
+        self.note_admin_nodes(member, &options.id);
+        self.propose(member, commands, None);
+        Some(options.id)
+    }
+
+    /// Makes the same request for all plugins as one batch, if it is possible for each. Returns the
+    /// id of the last operation.
+    fn request_batch(
+        &mut self,
+        member: usize,
+        batch: &RequestOptions,
+        expand: impl Fn(&ClusterState, &PluginName, &RequestOptions) -> Option<Vec<Command>>,
+    ) -> Option<OperationId> {
+        let mut ids = Vec::new();
+        let mut parts = Vec::new();
+        for plugin in (0..PLUGINS.len()).map(plugin) {
+            let options = RequestOptions {
+                id: OperationId::new(format!("{}-{plugin}", batch.id)),
+                ..batch.clone()
+            };
+            parts.push(expand(&self.members[member].state, &plugin, &options)?);
+            ids.push(options.id);
+        }
+
+        self.count("begun together");
+        for id in &ids {
+            self.note_admin_nodes(member, id);
+        }
+        self.propose(member, requests::into_batch(parts, batch.id.as_str()), None);
+        ids.pop()
+    }
+
+    /// Tells the checker which Admin APIs the member knew when it ordered the operation's steps.
+    fn note_admin_nodes(&mut self, member: usize, operation: &OperationId) {
+        let nodes = self.members[member].state.nodes.iter();
+        let admin_nodes: BTreeSet<_> = nodes
+            .filter(|(_, node)| node.facts.has_admin_api)
+            .map(|(id, _)| id.clone())
+            .collect();
+        self.checker
+            .admin_nodes
+            .insert(operation.clone(), admin_nodes);
+    }
+
+    /// Aborts a removal or a batch. Returns whether the member knew of one.
+    pub fn abort(&mut self, member: usize) -> bool {
+        let serial = self.next_serial();
+        let state = &self.members[member].state;
+        let Some(command) = requests::abort(state, serial) else {
+            return false;
+        };
+        self.propose(member, vec![command], None);
+        self.count("removal aborted by a person");
+        true
+    }
+
+    /// Deletes entities directly in Kong. The predicate gets each entity's id and plugin.
+    pub fn remove_by_hand(&mut self, should_delete: impl Fn(&String, &PluginName) -> bool) {
+        let configs = self
+            .cluster
+            .groups
+            .get(&group())
+            .map(|group| &group.configs);
+        let ids: Vec<_> = self
+            .entities
+            .iter()
+            .filter(|(id, plugin)| should_delete(id, plugin))
+            .map(|(id, _)| id.clone())
+            .collect();
+        for id in ids {
+            self.entities.remove(&id);
+            self.config_store.note_drift(&id, configs);
+            self.checker.deleted_by_hand.insert(id);
+        }
+    }
+}

@@ -1,32 +1,31 @@
 //! The Admin API answers requests like a real Kong 3.9.1. `tests/recorded` has requests and answers.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use crate::node::{Datastore, Node, http};
+use crate::node::{Answer, Datastore, EMPTY_CONFIG, Node, http};
 use crate::recorded::{Exchange, compare, read};
 use crate::skip::skip;
 
-fn directory() -> PathBuf {
+fn recordings_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
 }
 
-fn exchanges(name: &str) -> Vec<Exchange> {
-    read(&std::fs::read_to_string(directory().join(name)).unwrap())
+fn load_exchanges(name: &str) -> Vec<Exchange> {
+    read(&std::fs::read_to_string(recordings_dir().join(name)).unwrap())
 }
 
 /// Starts a node with the plugins of the recordings, and compares its answers.
 fn replay(name: &str, datastore: &Datastore<'_>) {
     let node = Node::new(datastore);
-    node.set(
+    node.set_conf(
         "lua_package_path",
-        &format!("{}/lua/?.lua;;", directory().display()),
+        &format!("{}/lua/?.lua;;", recordings_dir().display()),
     );
-    node.set("plugins", "bundled,shapes");
+    node.set_conf("plugins", "bundled,shapes");
     node.start();
-    let differences = compare(&exchanges(name), |request| {
-        let body = Some(request.body.as_str()).filter(|body| !body.is_empty());
-        let answer = node.http(&request.method, 8001, &request.path, body);
-        (answer.status, answer.body)
+    let differences = compare(&load_exchanges(name), |request| {
+        node.send(&request.method, &request.path, &request.body)
     });
     assert!(
         differences.is_empty(),
@@ -63,10 +62,22 @@ fn services_routes_and_consumers_are_served() {
 
 #[test]
 fn a_declarative_configuration_is_replaced_as_a_whole() {
-    replay(
-        "config.txt",
-        &Datastore::Declarative("_format_version: \"3.0\"\n"),
-    );
+    replay("config.txt", &Datastore::Declarative(EMPTY_CONFIG));
+}
+
+fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> Answer {
+    http(address, method, path, Some(body)).unwrap()
+}
+
+/// Empties the database, because each recording starts without entities.
+fn delete_all_entities(address: SocketAddr) {
+    for kind in ["plugins", "routes", "services", "consumers"] {
+        let rows = send(address, "GET", &format!("/{kind}?size=1000"), "").json();
+        for row in rows["data"].as_array().unwrap() {
+            let id = row["id"].as_str().unwrap();
+            send(address, "DELETE", &format!("/{kind}/{id}"), "");
+        }
+    }
 }
 
 #[test]
@@ -76,39 +87,19 @@ fn a_real_kong_gives_the_recorded_answers() {
         return skip("KCTL_TEST_ADMIN is not set");
     };
     let address = address.parse().unwrap();
-    let send = |method: &str, path: &str, body: &str| {
-        let answer = http(
-            address,
-            method,
-            path,
-            Some(body).filter(|body| !body.is_empty()),
-        )
-        .unwrap();
-        (answer.status, answer.body)
-    };
-    let alone = send("POST", "/config", "{\"_format_version\":\"3.0\"}").0 == 201;
-    let names: &[&str] = if alone {
+    // Only a Kong without a database accepts a declarative configuration.
+    let is_dbless = send(address, "POST", "/config", r#"{"_format_version":"3.0"}"#).status == 201;
+    let names: &[&str] = if is_dbless {
         &["config.txt"]
     } else {
         &["schemas.txt", "writes.txt", "scopes.txt", "entities.txt"]
     };
     for name in names {
-        for kind in ["plugins", "routes", "services", "consumers"]
-            .iter()
-            .filter(|_| !alone)
-        {
-            let (_, rows) = send("GET", &format!("/{kind}?size=1000"), "");
-            let rows: serde_json::Value = serde_json::from_str(&rows).unwrap();
-            for row in rows["data"].as_array().unwrap() {
-                send(
-                    "DELETE",
-                    &format!("/{kind}/{}", row["id"].as_str().unwrap()),
-                    "",
-                );
-            }
+        if !is_dbless {
+            delete_all_entities(address);
         }
-        let differences = compare(&exchanges(name), |request| {
-            send(&request.method, &request.path, &request.body)
+        let differences = compare(&load_exchanges(name), |request| {
+            send(address, &request.method, &request.path, &request.body)
         });
         assert!(
             differences.is_empty(),

@@ -1,8 +1,8 @@
-//! Requests that the Admin API refuses, and its errors.
+//! The stand-in's Admin API rejects invalid requests with the statuses and messages of a real Kong.
 
 use serde_json::json;
 
-use crate::node::{GOLDEN_HANDLER, GOLDEN_SCHEMA, Node};
+use crate::node::{GOLDEN_HANDLER, Node};
 
 #[test]
 fn schema_violations_name_every_field() {
@@ -10,71 +10,62 @@ fn schema_violations_name_every_field() {
     let node = Node::database(directory.path());
     for (body, message) in [
         (
-            "{\"name\":\"golden\",\"config\":{\"limit\":99}}",
+            r#"{"name":"golden","config":{"limit":99}}"#,
             "schema violation (config.limit: value should be between 1 and 10)",
         ),
         (
-            "{\"name\":\"golden\",\"config\":{\"limit\":\"x\"}}",
+            r#"{"name":"golden","config":{"limit":"x"}}"#,
             "schema violation (config.limit: expected an integer)",
         ),
         (
-            "{\"name\":\"golden\",\"config\":{\"nosuch\":1}}",
+            r#"{"name":"golden","config":{"nosuch":1}}"#,
             "schema violation (config.nosuch: unknown field)",
         ),
         (
-            "{\"name\":\"golden\",\"config\":{\"mode\":\"z\",\"limit\":0,\"nosuch\":1,\"value\":null}}",
+            r#"{"name":"golden","config":{"mode":"z","limit":0,"nosuch":1,"value":null}}"#,
             "4 schema violations (config.limit: value should be between 1 and 10; config.mode: expected one of: a, b; \
              config.nosuch: unknown field; config.value: required field missing)",
         ),
         (
-            "{\"name\":\"golden\",\"config\":\"str\"}",
+            r#"{"name":"golden","config":"str"}"#,
             "schema violation (config: expected a record)",
         ),
         (
-            "{\"name\":\"golden\",\"protocols\":[\"tcp\"]}",
+            r#"{"name":"golden","protocols":["tcp"]}"#,
             "schema violation (protocols.1: expected one of: grpc, grpcs, http, https)",
         ),
         (
-            "{\"name\":\"rate-limiting\",\"config\":{}}",
+            r#"{"name":"rate-limiting","config":{}}"#,
             "schema violation (at least one of these fields must be non-empty: 'config.second', 'config.minute', \
              'config.hour', 'config.day', 'config.month', 'config.year')",
         ),
         (
-            "{\"name\":\"rate-limiting\",\"config\":{\"minute\":0,\"policy\":\"nope\"}}",
+            r#"{"name":"rate-limiting","config":{"minute":0,"policy":"nope"}}"#,
             "2 schema violations (config.minute: value must be greater than 0; config.policy: expected one of: local, \
              cluster, redis)",
         ),
         (
-            "{\"name\":\"golden\",\"foo\":\"bar\"}",
+            r#"{"name":"golden","foo":"bar"}"#,
             "schema violation (foo: unknown field)",
         ),
         ("{}", "schema violation (name: required field missing)"),
         ("[]", "schema violation (name: required field missing)"),
         (
-            "{\"name\":\"golden\",\"consumer_group\":{\"name\":\"g1\"}}",
+            r#"{"name":"golden","consumer_group":{"name":"g1"}}"#,
             "schema violation (consumer_group: unknown field)",
         ),
     ] {
         let refused = node.post("/plugins", body);
-        assert_eq!(
-            (refused.status, &refused.json()["message"]),
-            (400, &json!(message)),
-            "{body}"
-        );
-        assert_eq!(
-            (&refused.json()["code"], &refused.json()["name"]),
-            (&json!(2), &json!("schema violation"))
-        );
+        assert_eq!(refused.status, 400, "{body}");
+        assert_eq!(refused.json()["message"], json!(message), "{body}");
+        assert_eq!(refused.json()["code"], json!(2));
+        assert_eq!(refused.json()["name"], json!("schema violation"));
     }
-    let fields = node
-        .post(
-            "/plugins",
-            "{\"name\":\"golden\",\"config\":{\"limit\":99}}",
-        )
-        .json()["fields"]
-        .clone();
+
+    // The errors are also listed by field.
+    let refused = node.post("/plugins", r#"{"name":"golden","config":{"limit":99}}"#);
     assert_eq!(
-        fields,
+        refused.json()["fields"],
         json!({"config": {"limit": "value should be between 1 and 10"}})
     );
 }
@@ -94,23 +85,23 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
         (
             "POST",
             "/plugins",
-            "{\"name\":42}",
+            r#"{"name":42}"#,
             500,
             "An unexpected error occurred",
         ),
-        ("PATCH", "/plugins", "{\"x\":1}", 405, "Method not allowed"),
+        ("PATCH", "/plugins", r#"{"x":1}"#, 405, "Method not allowed"),
         ("GET", "/nope", "", 404, "Not found"),
         (
             "POST",
             "/consumer_groups",
-            "{\"name\":\"g1\"}",
+            r#"{"name":"g1"}"#,
             404,
             "Not found",
         ),
         (
             "POST",
             "/services/nope/plugins",
-            "{\"name\":\"cors\"}",
+            r#"{"name":"cors"}"#,
             404,
             "Not found",
         ),
@@ -138,15 +129,17 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
         ),
     ] {
         let answer = node.send(method, path, body);
+        assert_eq!(answer.status, status, "{method} {path}");
         assert_eq!(
-            (answer.status, answer.json()),
-            (status, json!({"message": message})),
+            answer.json(),
+            json!({"message": message}),
             "{method} {path}"
         );
     }
+
     let refused = node.post(
         "/plugins",
-        "{\"name\":\"cors\",\"service\":{\"id\":\"11111111-1111-4111-8111-111111111111\"}}",
+        r#"{"name":"cors","service":{"id":"11111111-1111-4111-8111-111111111111"}}"#,
     );
     assert_eq!(refused.status, 400);
     assert_eq!(
@@ -163,18 +156,15 @@ fn invalid_bodies_paths_and_verbs_are_refused() {
 fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    node.plugin(
-        "ondisk",
-        &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)],
-    );
+    node.write_handler("ondisk", GOLDEN_HANDLER);
     for name in ["ondisk", "doesnotexist"] {
-        let words =
+        let message =
             format!("plugin '{name}' not enabled; add it to the 'plugins' configuration property");
-        let wanted = json!({
-            "message": format!("schema violation (name: {words})"), "code": 2, "name": "schema violation",
-            "fields": {"name": words},
+        let expected = json!({
+            "message": format!("schema violation (name: {message})"), "code": 2, "name": "schema violation",
+            "fields": {"name": message},
         });
-        let body = format!("{{\"name\":\"{name}\"}}");
+        let body = format!(r#"{{"name":"{name}"}}"#);
         for answer in [
             node.post("/plugins", &body),
             node.send(
@@ -184,12 +174,14 @@ fn plugins_that_are_not_enabled_are_unknown_to_every_verb() {
             ),
             node.post("/schemas/plugins/validate", &body),
         ] {
-            assert_eq!((answer.status, answer.json()), (400, wanted.clone()));
+            assert_eq!(answer.status, 400);
+            assert_eq!(answer.json(), expected);
         }
         let schema = node.get(&format!("/schemas/plugins/{name}"));
+        assert_eq!(schema.status, 404);
         assert_eq!(
-            (schema.status, schema.json()),
-            (404, json!({"message": format!("No plugin named '{name}'")}))
+            schema.json(),
+            json!({"message": format!("No plugin named '{name}'")})
         );
     }
 }
@@ -202,19 +194,19 @@ fn a_node_without_a_database_refuses_entity_writes() {
         (
             "POST",
             "/plugins",
-            "{\"name\":\"golden\"}",
+            r#"{"name":"golden"}"#,
             "cannot create 'plugins' entities",
         ),
         (
             "PUT",
             &format!("/plugins/{id}"),
-            "{\"name\":\"golden\"}",
+            r#"{"name":"golden"}"#,
             "cannot create or update 'plugins' entities",
         ),
         (
             "PATCH",
             "/services/s1",
-            "{\"retries\":1}",
+            r#"{"retries":1}"#,
             "cannot update 'services' entities by 'name'",
         ),
         (
@@ -225,23 +217,22 @@ fn a_node_without_a_database_refuses_entity_writes() {
         ),
     ] {
         let refused = node.send(method, path, body);
-        assert_eq!(
-            (refused.status, refused.json()["code"].as_u64()),
-            (405, Some(12)),
-            "{method}"
-        );
+        assert_eq!(refused.status, 405, "{method}");
+        assert_eq!(refused.json()["code"].as_u64(), Some(12), "{method}");
         assert_eq!(
             refused.json()["message"],
             format!("{message} when not using a database")
         );
     }
+
+    // Kong validates and looks the entity up before it notices that it cannot write.
     assert_eq!(
-        node.post("/plugins", "{\"name\":\"nosuch\"}").status,
+        node.post("/plugins", r#"{"name":"nosuch"}"#).status,
         400,
         "it validates first"
     );
     assert_eq!(
-        node.send("PATCH", &format!("/plugins/{id}"), "{\"enabled\":true}")
+        node.send("PATCH", &format!("/plugins/{id}"), r#"{"enabled":true}"#)
             .status,
         404
     );
@@ -265,13 +256,15 @@ fn schemas_are_shown_with_defaults_and_without_functions() {
     );
     let key_auth = node.get("/schemas/plugins/key-auth").json();
     assert!(key_auth["fields"][0]["consumer"]["eq"].is_null());
-    assert!(key_auth["fields"][0]["consumer"]["reference"] == "consumers");
+    assert_eq!(key_auth["fields"][0]["consumer"]["reference"], "consumers");
+
     let valid = node.post(
         "/schemas/plugins/validate",
-        "{\"name\":\"golden\",\"config\":{\"limit\":2}}",
+        r#"{"name":"golden","config":{"limit":2}}"#,
     );
+    assert_eq!(valid.status, 200);
     assert_eq!(
-        (valid.status, valid.json()),
-        (200, json!({"message": "schema validation successful"}))
+        valid.json(),
+        json!({"message": "schema validation successful"})
     );
 }

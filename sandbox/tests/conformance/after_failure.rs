@@ -1,8 +1,10 @@
-//! Side effects of a refused reload, and how they are repaired.
+//! A refused reload erases Kong's shared memory. The old workers keep serving, but the node is no
+//! longer ready and `GET /` lists no workers. These tests show what repairs that.
 
-use crate::node::Node;
+use crate::node::{Node, ONE_ROUTE_CONFIG, cli_error, kill_worker};
 
-fn pids(node: &Node) -> usize {
+/// The number of workers that `GET /` lists.
+fn listed_workers(node: &Node) -> usize {
     node.get("/").json()["pids"]["workers"]
         .as_array()
         .map_or(0, Vec::len)
@@ -12,75 +14,68 @@ fn pids(node: &Node) -> usize {
 fn on_a_database_nothing_but_a_good_reload_heals_readiness() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    assert_eq!((node.ready().0, pids(&node)), (200, 2));
-    node.set("plugins", "bundled,golden,absent");
-    node.reload_refused();
-    assert_eq!(
-        node.ready(),
-        (503, "router builds not yet complete".to_owned())
-    );
-    assert_eq!((node.proxy("/a").status, pids(&node)), (200, 0));
+    assert_eq!(node.readiness().status, 200);
+    assert_eq!(listed_workers(&node), 2);
+
+    node.set_conf("plugins", "bundled,golden,absent");
+    node.reload_expecting_refusal();
+    node.assert_readiness(503, "router builds not yet complete");
+    assert_eq!(node.proxy("/a").status, 200);
+    assert_eq!(listed_workers(&node), 0);
     for worker in 0..2 {
         let line = format!(
             "could not get worker process id for worker #{worker}: not found, client: 127."
         );
         assert!(node.log().contains(&line), "{line}");
     }
-    node.until("the cluster events lost their place", || {
+    node.wait_until("the cluster events lost their place", || {
         node.log()
             .contains("[cluster_events] no 'at' in shm, polling events from: ")
     });
 
     // A new route counts as a router build and nothing more.
-    assert_eq!(
-        node.post(
-            "/services/s1/routes",
-            "{\"name\":\"r2\",\"paths\":[\"/b\"]}"
-        )
-        .status,
-        201
-    );
-    node.until("the router was rebuilt", || {
-        node.ready().1 == "plugins iterator build not yet complete"
+    node.create("/services/s1/routes", r#"{"name":"r2","paths":["/b"]}"#);
+    node.wait_until("the router was rebuilt", || {
+        node.readiness().message == "plugins iterator build not yet complete"
     });
-    node.until("the route is in service", || node.proxy("/b").status == 200);
-    assert_eq!(node.ready().0, 503);
+    node.wait_until("the route is in service", || node.proxy("/b").status == 200);
+    assert_eq!(node.readiness().status, 503);
 
     // New workers show their pids again and are not ready either.
     let old = node.workers();
     for pid in old.keys() {
-        rustix::process::kill_process(
-            rustix::process::Pid::from_raw(*pid).unwrap(),
-            rustix::process::Signal::KILL,
-        )
-        .unwrap();
+        kill_worker(*pid);
     }
-    node.until("both are back", || {
+    node.wait_until("both are back", || {
         node.workers().keys().all(|pid| !old.contains_key(pid))
             && node.get("/").status == 200
-            && pids(&node) == 2
+            && listed_workers(&node) == 2
     });
-    assert_eq!(node.ready().0, 503);
-    node.set("plugins", "bundled,golden");
-    node.reload_through();
-    assert_eq!(pids(&node), 2);
+    assert_eq!(node.readiness().status, 503);
+
+    node.set_conf("plugins", "bundled,golden");
+    node.reload_and_wait();
+    assert_eq!(listed_workers(&node), 2);
 }
 
 #[test]
 fn without_a_database_a_posted_configuration_heals_readiness() {
     let node = Node::dbless();
     let hash = node.get("/status").json()["configuration_hash"].clone();
-    node.set("plugins", "bundled,golden,absent");
-    node.reload_refused();
+    node.set_conf("plugins", "bundled,golden,absent");
+    node.reload_expecting_refusal();
     assert_eq!(node.get("/status").json()["configuration_hash"], hash);
-    let config = "{\"config\":\"_format_version: \\\"3.0\\\"\\nservices:\\n- name: s1\\n  url: http://standin-delay\\n  routes:\\n  \
-                  - name: r1\\n    paths: [/a, /b]\\n\"}";
-    assert_eq!(node.post("/config", config).status, 201);
-    node.until("readiness is back", || node.ready().0 == 200);
-    assert_eq!((node.proxy("/b").status, pids(&node)), (200, 0));
-    node.set("plugins", "bundled,golden");
-    node.reload_through();
-    assert_eq!(pids(&node), 2);
+
+    // A posted configuration restores readiness, but not the list of workers.
+    let config = ONE_ROUTE_CONFIG.replace(r#"["/a"]"#, "[/a, /b]");
+    assert_eq!(node.post_config(&config).status, 201);
+    node.wait_until("readiness is back", || node.readiness().status == 200);
+    assert_eq!(node.proxy("/b").status, 200);
+    assert_eq!(listed_workers(&node), 0);
+
+    node.set_conf("plugins", "bundled,golden");
+    node.reload_and_wait();
+    assert_eq!(listed_workers(&node), 2);
 }
 
 #[test]
@@ -89,15 +84,17 @@ fn a_database_that_is_down_stops_reloads_and_not_prepares() {
     let store = directory.path().join("pg");
     std::fs::create_dir(&store).unwrap();
     let node = Node::database(&store);
+
+    // The stand-in's database is down while its directory is missing.
     let away = directory.path().join("away");
     std::fs::rename(&store, &away).unwrap();
     let old = node.workers();
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
-    let ran = node.kong("reload -c <CONF> -p <PREFIX>");
-    assert_eq!(ran.code, 1);
+    let output = node.kong("reload -c <CONF> -p <PREFIX>");
+    assert_eq!(output.code, 1);
     assert_eq!(
-        ran.err,
-        crate::node::error(
+        output.stderr,
+        cli_error(
             "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused"
         )
     );
@@ -105,17 +102,14 @@ fn a_database_that_is_down_stops_reloads_and_not_prepares() {
     assert_eq!(node.get("/plugins").status, 500);
     assert_eq!(node.proxy("/a").status, 200);
     assert_eq!(node.workers(), old, "no HUP was sent");
+
     // A manual HUP makes the node not ready, even after the database is back.
-    let master = rustix::process::Pid::from_raw(node.master().unwrap()).unwrap();
-    rustix::process::kill_process(master, rustix::process::Signal::HUP).unwrap();
-    node.until("the HUP is refused", || {
+    node.send_hup();
+    node.wait_until("the HUP is refused", || {
         node.log().contains("init_by_lua error: ")
     });
     std::fs::rename(&away, &store).unwrap();
-    assert_eq!(
-        node.ready(),
-        (503, "router builds not yet complete".to_owned())
-    );
-    node.reload_through();
+    node.assert_readiness(503, "router builds not yet complete");
+    node.reload_and_wait();
     assert_eq!(node.get("/plugins").status, 200);
 }

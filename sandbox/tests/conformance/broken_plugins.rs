@@ -1,10 +1,14 @@
-//! Plugins that do not load: a reload exits 0 but is refused, check and prepare report nothing, restart and start leave
-//! the node down, and `config parse` in a scratch prefix refuses them beforehand.
+//! How each command treats a plugin that does not load:
+//!
+//! - `check` and `prepare` report nothing.
+//! - `reload` exits 0, but the master refuses the new configuration.
+//! - `restart` and `start` leave the node down.
+//! - `config parse` in a scratch prefix finds the error beforehand.
 
-use crate::node::{Datastore, GOLDEN_SCHEMA, Node};
+use crate::node::{Datastore, EMPTY_CONFIG, GOLDEN_SCHEMA, NO_ANSWER, Node};
 
-/// A plugin by its modules and how it fails.
-struct Broken {
+/// One way for a plugin to be broken, with the errors that a real Kong prints for it.
+struct BrokenPlugin {
     name: &'static str,
     modules: &'static [(&'static str, &'static str)],
     /// First lines of what follows `init_by_lua error: `, with `<STRATEGY>` for the datastore's name.
@@ -12,37 +16,38 @@ struct Broken {
     /// The end of the traceback before Kong's own init frames; empty if it only has those.
     frames: &'static str,
     /// First lines of the output of `config parse`.
-    parse: &'static str,
+    parse_error: &'static str,
 }
 
-const GOOD: &str = "return { PRIORITY = 10, VERSION = \"1.0.0\" }\n";
+const VALID_HANDLER: &str = "return { PRIORITY = 10, VERSION = \"1.0.0\" }\n";
+/// What `config parse` prints for a missing module: it fails while it looks for an external plugin.
 const NIL_KONG: &str = "attempt to index upvalue 'kong' (a nil value)\n";
-const LOADING: &str =
+const LOAD_ERROR_PREFIX: &str =
     "<KONG_LUA>/kong/init.lua:708: error loading plugin schemas: on plugin 'broken': ";
 
-const BROKEN: &[Broken] = &[
-    Broken {
+const BROKEN_PLUGINS: &[BrokenPlugin] = &[
+    BrokenPlugin {
         name: "absent",
         modules: &[],
         refusal: "broken plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n",
         frames: "",
-        parse: NIL_KONG,
+        parse_error: NIL_KONG,
     },
-    Broken {
+    BrokenPlugin {
         name: "schema missing",
-        modules: &[("handler", GOOD)],
+        modules: &[("handler", VALID_HANDLER)],
         refusal: "no configuration schema found for plugin: broken\nstack traceback:\n\t[C]: in function 'assert'\n",
         frames: "",
-        parse: NIL_KONG,
+        parse_error: NIL_KONG,
     },
-    Broken {
+    BrokenPlugin {
         name: "handler missing",
         modules: &[("schema", GOLDEN_SCHEMA)],
         refusal: "broken plugin is enabled but not installed;\nno plugin found\nstack traceback:\n",
         frames: "",
-        parse: NIL_KONG,
+        parse_error: NIL_KONG,
     },
-    Broken {
+    BrokenPlugin {
         name: "handler syntax error",
         modules: &[
             (
@@ -58,11 +63,11 @@ const BROKEN: &[Broken] = &[
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:163: in function 'load_plugin_handler'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:276: in function 'load_plugin'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:328: in function 'load_plugin_schemas'\n",
-        parse: "error loading module 'kong.plugins.broken.handler':\nerror loading module 'kong.plugins.broken.handler' \
+        parse_error: "error loading module 'kong.plugins.broken.handler':\nerror loading module 'kong.plugins.broken.handler' \
                 from file '<LUA_PATH>/kong/plugins/broken/handler.lua':\n\
                 \t<LUA_PATH>/kong/plugins/broken/handler.lua:3: ')' expected near 'return'\nstack traceback:\n",
     },
-    Broken {
+    BrokenPlugin {
         name: "missing dependency",
         modules: &[
             (
@@ -76,15 +81,15 @@ const BROKEN: &[Broken] = &[
                   \tno field package.preload['no.such.module']\n\tno file '<LUA_PATH>/no/such/module.lua'\n\
                   \tno file '<OPENRESTY>/site/lualib/no/such/module.ljbc'\n",
         frames: "\t[C]: in function 'require'\n\t<LUA_PATH>/kong/plugins/broken/handler.lua:1: in main chunk\n\t[C]: at 0x",
-        parse: "error loading module 'kong.plugins.broken.handler':\n\
+        parse_error: "error loading module 'kong.plugins.broken.handler':\n\
                 <LUA_PATH>/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:\n\
                 \tno field package.preload['no.such.module']\n\tno file '<LUA_PATH>/no/such/module.lua'\n\
                 \tno file './no/such/module.lua'\n\tno file './no/such/module/init.lua'\n",
     },
-    Broken {
+    BrokenPlugin {
         name: "schema syntax error",
         modules: &[
-            ("handler", GOOD),
+            ("handler", VALID_HANDLER),
             ("schema", "return { name = \"broken\", fields = {\n"),
         ],
         refusal: "<KONG_LUA>/kong/tools/module.lua:29: error loading module 'kong.plugins.broken.schema':\n\
@@ -92,13 +97,13 @@ const BROKEN: &[Broken] = &[
                   \t<LUA_PATH>/kong/plugins/broken/schema.lua:2: unexpected symbol near '<eof>'\nstack traceback:\n",
         frames: "\t<KONG_LUA>/kong/db/schema/plugin_loader.lua:18: in function 'load_subschema'\n\
                  \t<KONG_LUA>/kong/db/dao/plugins.lua:281: in function 'load_plugin'\n",
-        parse: "error loading module 'kong.plugins.broken.schema':\nerror loading module 'kong.plugins.broken.schema' from \
+        parse_error: "error loading module 'kong.plugins.broken.schema':\nerror loading module 'kong.plugins.broken.schema' from \
                 file '<LUA_PATH>/kong/plugins/broken/schema.lua':\n",
     },
-    Broken {
+    BrokenPlugin {
         name: "schema invalid",
         modules: &[
-            ("handler", GOOD),
+            ("handler", VALID_HANDLER),
             (
                 "schema",
                 "return { name = \"broken\", fields = { { config = { type = \"record\", fields = { { a = { type = \"strng\" } } } } } } }\n",
@@ -106,9 +111,9 @@ const BROKEN: &[Broken] = &[
         ],
         refusal: "[<STRATEGY>] schema violation (fields.1: {\n  fields = {\n    {\n      type = \"expected one of: ",
         frames: "\"\n    }\n  }\n})\nstack traceback:\n\t[C]: in function 'assert'\n",
-        parse: "[declarative] schema violation (fields.1: {\n  fields = {\n    {\n      type = \"expected one of: ",
+        parse_error: "[declarative] schema violation (fields.1: {\n  fields = {\n    {\n      type = \"expected one of: ",
     },
-    Broken {
+    BrokenPlugin {
         name: "no PRIORITY",
         modules: &[
             ("handler", "return { VERSION = \"1.0.0\" }\n"),
@@ -117,10 +122,10 @@ const BROKEN: &[Broken] = &[
         refusal: "Plugin \"broken\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".\n\n\
                   stack traceback:\n\t[C]: in function 'assert'\n",
         frames: "",
-        parse: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its PRIORITY \
+        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its PRIORITY \
                 field is not a valid integer number, got: \"nil\".\n\n\n  Run with",
     },
-    Broken {
+    BrokenPlugin {
         name: "no VERSION",
         modules: &[
             ("handler", "return { PRIORITY = 10 }\n"),
@@ -128,10 +133,10 @@ const BROKEN: &[Broken] = &[
         ],
         refusal: "Plugin \"broken\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format, got: \"nil\".\n\n",
         frames: "",
-        parse: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its VERSION \
+        parse_error: "error loading plugin schemas: on plugin 'broken': Plugin \"broken\" cannot be loaded because its VERSION \
                 field does not follow the \"x.y.z\" format, got: \"nil\".\n",
     },
-    Broken {
+    BrokenPlugin {
         name: "handler returns nothing",
         modules: &[
             (
@@ -143,12 +148,12 @@ const BROKEN: &[Broken] = &[
         refusal: "<KONG_LUA>/kong/db/dao/plugins.lua:331: attempt to index local 'handler' (a boolean value)\n\
                   stack traceback:\n\t<KONG_LUA>/kong/db/dao/plugins.lua:331: in function 'load_plugin_schemas'\n",
         frames: "",
-        parse: "attempt to index local 'handler' (a boolean value)\n",
+        parse_error: "attempt to index local 'handler' (a boolean value)\n",
     },
-    Broken {
+    BrokenPlugin {
         name: "daos invalid",
         modules: &[
-            ("handler", GOOD),
+            ("handler", VALID_HANDLER),
             ("schema", GOLDEN_SCHEMA),
             (
                 "daos",
@@ -158,28 +163,30 @@ const BROKEN: &[Broken] = &[
         refusal: "schema of custom plugin entity 'broken.broken_things' is invalid: [<STRATEGY>] schema violation (fields.1: {\n  \
                   type = \"expected one of: ",
         frames: "\"\n})\nstack traceback:\n",
-        parse: "",
+        parse_error: "",
     },
 ];
 
 /// Frames of Kong's init that end every traceback.
-const INIT: &str = "\t<KONG_LUA>/kong/init.lua:708: in function 'init'\n\tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
+const INIT_FRAMES: &str = "\t<KONG_LUA>/kong/init.lua:708: in function 'init'\n\tinit_by_lua(nginx-kong.conf:44):3: in main chunk\n";
 
-impl Broken {
+impl BrokenPlugin {
+    /// The expected start of the error. Kong adds its own position unless the error has one.
     fn refusal(&self, strategy: &str) -> String {
         let head = if self.refusal.starts_with("<KONG_LUA>") {
             ""
         } else {
-            LOADING
+            LOAD_ERROR_PREFIX
         };
         format!("{head}{}", self.refusal).replace("<STRATEGY>", strategy)
     }
 
-    fn assert_in(&self, text: &str, before: &str, strategy: &str) {
-        let wanted = format!("{before}{}", self.refusal(strategy));
+    /// Asserts that `text` has this plugin's error right after `before`, with its traceback.
+    fn assert_reported_in(&self, text: &str, before: &str, strategy: &str) {
+        let expected = format!("{before}{}", self.refusal(strategy));
         assert!(
-            text.contains(&wanted),
-            "{}: no\n{wanted}\nin\n{text}",
+            text.contains(&expected),
+            "{}: no\n{expected}\nin\n{text}",
             self.name
         );
         assert!(
@@ -188,61 +195,64 @@ impl Broken {
             self.name,
             self.frames
         );
-        assert!(text.contains(INIT), "{}: no\n{INIT}\nin\n{text}", self.name);
+        assert!(
+            text.contains(INIT_FRAMES),
+            "{}: no\n{INIT_FRAMES}\nin\n{text}",
+            self.name
+        );
     }
 }
 
-fn refused_everywhere(node: &Node, strategy: &str) {
-    for broken in BROKEN {
-        node.set("plugins", "bundled,golden,broken");
-        node.plugin("broken", broken.modules);
+/// Tries a reload with each broken plugin. `strategy` is the value of the node's `database`.
+fn assert_each_reload_is_refused(node: &Node, strategy: &str) {
+    for broken in BROKEN_PLUGINS {
+        node.set_conf("plugins", "bundled,golden,broken");
+        node.write_plugin("broken", broken.modules);
         if broken.modules.is_empty() {
-            std::fs::remove_dir(node.lua().join("kong/plugins/broken")).unwrap();
+            std::fs::remove_dir(node.lua_dir().join("kong/plugins/broken")).unwrap();
         }
+
         let check = node.kong("check <CONF>");
+        assert_eq!(check.code, 0, "{}", broken.name);
         assert_eq!(
-            (check.code, check.out.as_str()),
-            (0, "configuration at <CONF> is valid\n"),
+            check.stdout, "configuration at <CONF> is valid\n",
             "{}",
             broken.name
         );
         let prepare = node.kong("prepare -c <CONF> -p <PREFIX>");
-        assert_eq!(
-            (prepare.code, prepare.out.as_str(), prepare.err.as_str()),
-            (0, "", ""),
-            "{}",
-            broken.name
-        );
+        assert_eq!(prepare.code, 0, "{}", broken.name);
+        assert_eq!(prepare.stdout, "", "{}", broken.name);
+        assert_eq!(prepare.stderr, "", "{}", broken.name);
 
-        let log = node.reload_refused();
+        let log = node.reload_expecting_refusal();
         assert!(log.contains("signal 1 (SIGHUP) received from "), "{log}");
         assert!(log.contains("[notice] "), "{log}");
         assert!(log.contains(": reconfiguring\n"), "{log}");
-        broken.assert_in(&log, "init_by_lua error: ", strategy);
+        broken.assert_reported_in(&log, "init_by_lua error: ", strategy);
+
+        // The old workers keep serving, without the plugin, and the node is not ready.
         assert_eq!(
             node.proxy("/a").status,
             200,
             "{}: the old workers serve",
             broken.name
         );
-        assert_eq!(node.ready().0, 503, "{}", broken.name);
+        assert_eq!(node.readiness().status, 503, "{}", broken.name);
         let root = node.get("/").json();
         assert!(root["pids"].get("workers").is_none(), "{root}");
-        assert!(root["pids"]["master"] == node.master().unwrap(), "{root}");
+        assert_eq!(root["pids"]["master"], node.master_pid().unwrap(), "{root}");
         assert!(
             root["plugins"]["available_on_server"]
                 .get("broken")
                 .is_none()
         );
         let schema = node.get("/schemas/plugins/broken");
-        assert_eq!(
-            (schema.status, schema.body.as_str()),
-            (404, "{\"message\":\"No plugin named 'broken'\"}")
-        );
+        assert_eq!(schema.status, 404);
+        assert_eq!(schema.body, r#"{"message":"No plugin named 'broken'"}"#);
 
         // With a correct list, a successful reload repairs everything.
-        node.set("plugins", "bundled,golden");
-        node.reload_through();
+        node.set_conf("plugins", "bundled,golden");
+        node.reload_and_wait();
         assert_eq!(
             node.get("/").json()["pids"]["workers"]
                 .as_array()
@@ -257,106 +267,102 @@ fn refused_everywhere(node: &Node, strategy: &str) {
 
 #[test]
 fn a_reload_of_any_broken_plugin_is_refused_on_a_node_without_a_database() {
-    refused_everywhere(&Node::dbless(), "off");
+    assert_each_reload_is_refused(&Node::dbless(), "off");
 }
 
 #[test]
 fn a_reload_of_any_broken_plugin_is_refused_on_a_database() {
     let database = tempfile::tempdir().unwrap();
-    refused_everywhere(&Node::database(database.path()), "postgres");
+    assert_each_reload_is_refused(&Node::database(database.path()), "postgres");
 }
 
 #[test]
 fn restart_and_start_with_a_broken_plugin_leave_the_node_down() {
     let node = Node::dbless();
-    for broken in BROKEN {
-        node.set("plugins", "bundled,golden,broken");
-        node.plugin("broken", broken.modules);
+    for broken in BROKEN_PLUGINS {
+        node.set_conf("plugins", "bundled,golden,broken");
+        node.write_plugin("broken", broken.modules);
         let restart = node.kong("restart -c <CONF> -p <PREFIX>");
-        assert_eq!(
-            (restart.code, restart.out.as_str()),
-            (1, "Kong stopped\n"),
-            "{}",
-            broken.name
-        );
-        broken.assert_in(
-            &restart.err,
+        assert_eq!(restart.code, 1, "{}", broken.name);
+        assert_eq!(restart.stdout, "Kong stopped\n", "{}", broken.name);
+        broken.assert_reported_in(
+            &restart.stderr,
             "Error: <KONG_LUA>/kong/cmd/start.lua:99: nginx: [error] init_by_lua error: ",
             "off",
         );
-        assert!(restart.err.ends_with(&format!(
-            "{INIT}\n\n  Run with --v (verbose) or --vv (debug) for more details\n"
+        assert!(restart.stderr.ends_with(&format!(
+            "{INIT_FRAMES}\n\n  Run with --v (verbose) or --vv (debug) for more details\n"
         )));
-        assert_eq!(node.master(), None, "{}", broken.name);
+        assert_eq!(node.master_pid(), None, "{}", broken.name);
         assert_eq!(
             node.proxy("/a").status,
-            0,
+            NO_ANSWER,
             "{}: nobody listens",
             broken.name
         );
+
         let start = node.kong("start -c <CONF>");
-        assert_eq!((start.code, start.out.as_str()), (1, ""), "{}", broken.name);
-        broken.assert_in(&start.err, "init_by_lua error: ", "off");
+        assert_eq!(start.code, 1, "{}", broken.name);
+        assert_eq!(start.stdout, "", "{}", broken.name);
+        broken.assert_reported_in(&start.stderr, "init_by_lua error: ", "off");
         assert_eq!(node.kong("prepare -c <CONF>").code, 0, "{}", broken.name);
-        node.set("plugins", "bundled,golden");
+
+        node.set_conf("plugins", "bundled,golden");
         node.start();
     }
 }
 
+const PARSE_IN_SCRATCH: &str = "config parse <TMP>/config.yml -c <CONF> -p <TMP>/scratch";
+
 #[test]
 fn config_parse_in_a_scratch_prefix_refuses_what_does_not_load() {
-    let node = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
-    node.set("plugins", "bundled,golden,broken");
-    for broken in BROKEN {
-        node.plugin("broken", broken.modules);
+    let node = Node::new(&Datastore::Declarative(EMPTY_CONFIG));
+    node.set_conf("plugins", "bundled,golden,broken");
+    for broken in BROKEN_PLUGINS {
+        node.write_plugin("broken", broken.modules);
         let _ = std::fs::remove_dir_all(node.path("scratch"));
-        let parse = format!(
-            "config parse {0}/config.yml -c <CONF> -p {0}/scratch",
-            node.root.path().display()
-        );
-        let ran = node.kong(&parse);
-        assert_eq!(ran.code, 1, "{}: {ran:?}", broken.name);
+        let output = node.kong(PARSE_IN_SCRATCH);
+        assert_eq!(output.code, 1, "{}: {output:?}", broken.name);
         assert!(
-            ran.err.starts_with(&format!("Error: {}", broken.parse)),
+            output
+                .stderr
+                .starts_with(&format!("Error: {}", broken.parse_error)),
             "{}: {}",
             broken.name,
-            ran.err
+            output.stderr
         );
         assert!(
-            ran.err
+            output
+                .stderr
                 .ends_with("  Run with --v (verbose) or --vv (debug) for more details\n"),
             "{}",
-            ran.err
+            output.stderr
         );
         assert_eq!(
-            ran.out,
+            output.stdout,
             "prefix directory <TMP>/scratch not found, trying to create it\n"
         );
         assert!(!node.path("scratch/.kong_env").exists());
+
         // A start in a scratch prefix gives the real error.
         let _ = std::fs::remove_dir_all(node.path("boot"));
-        let boot = node.kong(&format!(
-            "start -c <CONF> -p {}/boot",
-            node.root.path().display()
-        ));
+        let boot = node.kong("start -c <CONF> -p <TMP>/boot");
         assert_eq!(boot.code, 1, "{}", broken.name);
-        broken.assert_in(&boot.err, "nginx: [error] init_by_lua error: ", "off");
+        broken.assert_reported_in(&boot.stderr, "nginx: [error] init_by_lua error: ", "off");
     }
-    node.plugin("broken", &[("handler", GOOD), ("schema", GOLDEN_SCHEMA)]);
-    let ran = node.kong(&format!(
-        "config parse {0}/config.yml -c <CONF> -p {0}/scratch",
-        node.root.path().display()
-    ));
-    assert_eq!(
-        (ran.code, ran.out.as_str(), ran.err.as_str()),
-        (0, "parse successful\n", "")
-    );
+
+    // A valid plugin passes.
+    node.write_handler("broken", VALID_HANDLER);
+    let output = node.kong(PARSE_IN_SCRATCH);
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "parse successful\n");
+    assert_eq!(output.stderr, "");
 }
 
 #[test]
 fn names_in_the_list_are_used_verbatim() {
-    let node = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
-    for (value, complaint) in [
+    let node = Node::new(&Datastore::Declarative(EMPTY_CONFIG));
+    for (value, message) in [
         (
             "bundled,,golden",
             "on plugin '':  plugin is enabled but not installed;\nno plugin found\nstack",
@@ -366,22 +372,28 @@ fn names_in_the_list_are_used_verbatim() {
             "on plugin 'bundled golden': bundled golden plugin is enabled but not installed;\n",
         ),
         (
-            "\"bundled\",\"golden\"",
+            r#""bundled","golden""#,
             "on plugin '\"bundled\"': \"bundled\" plugin is enabled but not installed;\nno plugin found; \
              on plugin '\"golden\"': \"golden\" plugin is enabled but not installed;\nno plugin found\n",
         ),
     ] {
-        node.set("plugins", value);
+        node.set_conf("plugins", value);
         assert_eq!(node.kong("check <CONF>").code, 0);
-        let ran = node.kong("start -c <CONF>");
-        assert!(ran.code == 1, "{value}: {}", ran.err);
-        assert!(ran.err.contains(complaint), "{value}: {}", ran.err);
+        let output = node.kong("start -c <CONF>");
+        assert_eq!(output.code, 1, "{value}: {}", output.stderr);
+        assert!(
+            output.stderr.contains(message),
+            "{value}: {}",
+            output.stderr
+        );
     }
+
+    // Only spaces around a name and repetitions are harmless.
     for (value, loaded) in [
         (" golden , key-auth ", vec!["golden", "key-auth"]),
         ("golden,golden", vec!["golden"]),
     ] {
-        node.set("plugins", value);
+        node.set_conf("plugins", value);
         node.start();
         assert_eq!(
             node.get("/plugins/enabled").json()["enabled_plugins"],
@@ -394,7 +406,7 @@ fn names_in_the_list_are_used_verbatim() {
 #[test]
 fn a_version_with_a_suffix_is_cleaned_and_a_foreign_name_in_the_schema_is_ignored() {
     let node = Node::dbless();
-    node.plugin(
+    node.write_plugin(
         "broken",
         &[
             (
@@ -404,8 +416,8 @@ fn a_version_with_a_suffix_is_cleaned_and_a_foreign_name_in_the_schema_is_ignore
             ("schema", "return { name = \"other\", fields = {} }\n"),
         ],
     );
-    node.set("plugins", "bundled,golden,broken");
-    node.reload_through();
+    node.set_conf("plugins", "bundled,golden,broken");
+    node.reload_and_wait();
     let available = node.get("/").json()["plugins"]["available_on_server"]["broken"].clone();
     assert_eq!(
         available,

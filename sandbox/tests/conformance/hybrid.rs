@@ -1,27 +1,29 @@
-//! A control plane and a data plane with different plugins.
+//! In hybrid mode, a control plane sends no configuration to a data plane that lacks a configured
+//! plugin, or has an incompatible version of it.
 
-use crate::node::{DECLARATIVE, Datastore, GOLDEN_HANDLER, GOLDEN_SCHEMA, Node};
+use std::path::Path;
+
+use crate::node::{Datastore, GOLDEN_HANDLER, NO_ANSWER, Node, ONE_ROUTE_CONFIG};
 
 /// Status and configuration hash that the control plane reports for its only data plane.
-fn told(control: &Node) -> Option<(String, String)> {
+fn reported_sync(control: &Node) -> Option<(String, String)> {
     let planes = control.get("/clustering/data-planes").json();
     let text = |key: &str| planes["data"][0][key].as_str().map(str::to_owned);
     Some((text("sync_status")?, text("config_hash")?))
 }
 
-fn until_told(control: &Node, status: &str) {
-    control.until(&format!("the data plane is {status}"), || {
-        told(control).is_some_and(|(s, _)| s == status)
+fn wait_for_sync_status(control: &Node, status: &str) {
+    control.wait_until(&format!("the data plane is {status}"), || {
+        reported_sync(control).is_some_and(|(reported, _)| reported == status)
     });
 }
 
-#[test]
-fn a_data_plane_without_a_plugin_in_use_keeps_what_it_has() {
-    let directory = tempfile::tempdir().unwrap();
-    let control = Node::new(&Datastore::Database(directory.path()));
-    let data = Node::new(&Datastore::Declarative(DECLARATIVE));
-    let [certificate, key] =
-        ["crt", "key"].map(|file| directory.path().join(file).display().to_string());
+/// A control plane and its data plane, neither started. Only the control plane lists `golden`.
+fn configure_planes(directory: &Path) -> (Node, Node) {
+    let control = Node::new(&Datastore::Database(directory));
+    let data = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
+    let certificate = directory.join("crt").display().to_string();
+    let key = directory.join("key").display().to_string();
     assert_eq!(
         control
             .kong(&format!("hybrid gen_cert {certificate} {key}"))
@@ -29,37 +31,41 @@ fn a_data_plane_without_a_plugin_in_use_keeps_what_it_has() {
         0
     );
     for (node, role) in [(&control, "control_plane"), (&data, "data_plane")] {
-        node.set("role", role);
-        node.set("cluster_cert", &certificate);
-        node.set("cluster_cert_key", &key);
+        node.set_conf("role", role);
+        node.set_conf("cluster_cert", &certificate);
+        node.set_conf("cluster_cert_key", &key);
     }
-    control.set("cluster_listen", &format!("{}:8005", control.ip));
-    data.set("cluster_control_plane", &format!("{}:8005", control.ip));
-    data.unset("declarative_config");
-    data.set("plugins", "bundled");
+    control.set_conf("cluster_listen", &format!("{}:8005", control.ip));
+    data.set_conf("cluster_control_plane", &format!("{}:8005", control.ip));
+    data.unset_conf("declarative_config");
+    data.set_conf("plugins", "bundled");
+    (control, data)
+}
+
+#[test]
+fn a_data_plane_that_lacks_a_configured_plugin_keeps_its_old_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let (control, data) = configure_planes(directory.path());
+
+    // While the plugin is not configured, the data plane follows.
     control.start();
-    assert_eq!(
-        control
-            .post("/services", r#"{"name":"s1","url":"http://standin-delay"}"#)
-            .status,
-        201
-    );
-    assert_eq!(
-        control
-            .post("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#)
-            .status,
-        201
-    );
+    control.create("/services", r#"{"name":"s1","url":"http://standin-delay"}"#);
+    control.create("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#);
     assert_eq!(data.kong("start -c <CONF>").code, 0);
-    data.until("the data plane has the route", || {
+    data.wait_until("the data plane has the route", || {
         data.proxy("/a").status == 200
     });
     assert_eq!(
-        (control.proxy("/a").status, data.get("/").status),
-        (0, 0),
+        control.proxy("/a").status,
+        NO_ANSWER,
         "neither has the other's listeners"
     );
-    until_told(&control, "normal");
+    assert_eq!(
+        data.get("/").status,
+        NO_ANSWER,
+        "neither has the other's listeners"
+    );
+    wait_for_sync_status(&control, "normal");
     let planes = control.get("/clustering/data-planes").json();
     let mut keys: Vec<&str> = planes["data"][0]
         .as_object()
@@ -73,41 +79,34 @@ fn a_data_plane_without_a_plugin_in_use_keeps_what_it_has() {
         "cert_details config_hash hostname id ip labels last_seen rpc_capabilities sync_status ttl updated_at version"
     );
 
-    assert_eq!(control.post("/plugins", r#"{"name":"golden"}"#).status, 201);
-    until_told(&control, "plugin_set_incompatible");
+    // Once it is configured, the data plane gets no change at all, not even a new route.
+    control.create("/plugins", r#"{"name":"golden"}"#);
+    wait_for_sync_status(&control, "plugin_set_incompatible");
     assert!(
         control
             .log()
             .contains("configured golden plugin 1.0.0 is missing from data plane")
     );
-    assert_eq!(
-        control
-            .post("/services/s1/routes", r#"{"name":"r2","paths":["/b"]}"#)
-            .status,
-        201
-    );
-    let before = told(&control);
-    assert_eq!(
-        (
-            data.proxy("/a").status,
-            data.proxy("/b").status,
-            data.golden()
-        ),
-        (200, 404, None)
-    );
+    control.create("/services/s1/routes", r#"{"name":"r2","paths":["/b"]}"#);
+    let before = reported_sync(&control);
+    assert_eq!(data.proxy("/a").status, 200);
+    assert_eq!(data.proxy("/b").status, 404);
+    assert_eq!(data.golden_header(), None);
 
-    data.set("plugins", "bundled,golden");
+    // The data plane catches up when it loads the plugin.
+    data.set_conf("plugins", "bundled,golden");
     data.reload();
-    data.until("the plugin is applied", || {
-        data.golden().as_deref() == Some("golden 1.0.0 hi")
+    data.wait_until("the plugin is applied", || {
+        data.golden_header().as_deref() == Some("golden 1.0.0 hi")
     });
     assert_eq!(data.proxy("/b").status, 200);
-    until_told(&control, "normal");
-    assert_ne!(told(&control), before);
+    wait_for_sync_status(&control, "normal");
+    assert_ne!(reported_sync(&control), before);
 
+    // Another major version on the control plane stops the updates again.
     let newer = GOLDEN_HANDLER.replace("1.0.0", "2.0.0");
-    control.plugin("golden", &[("handler", &newer), ("schema", GOLDEN_SCHEMA)]);
+    control.write_handler("golden", &newer);
     control.reload();
-    until_told(&control, "plugin_version_incompatible");
-    assert_eq!(data.golden().as_deref(), Some("golden 1.0.0 hi"));
+    wait_for_sync_status(&control, "plugin_version_incompatible");
+    assert_eq!(data.golden_header().as_deref(), Some("golden 1.0.0 hi"));
 }

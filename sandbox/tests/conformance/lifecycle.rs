@@ -1,17 +1,23 @@
-//! start, health, stop, quit: their output, the files in the prefix, and the running processes.
+//! `kong start`, `health`, `stop` and `quit`: their output, the files in the prefix, and the processes.
 
-use crate::node::{DECLARATIVE, Datastore, Node, error};
+use std::os::unix::fs::PermissionsExt as _;
+use std::thread;
+
+use crate::node::{Datastore, Node, ONE_ROUTE_CONFIG, cli_error};
 
 #[test]
 fn a_node_starts_once_reports_health_and_quits() {
-    let node = Node::new(&Datastore::Declarative(DECLARATIVE));
-    let ran = node.kong("health -p <PREFIX>");
-    assert_eq!((ran.code, ran.err), (1, error("no such prefix: <PREFIX>")));
+    let node = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
+    let output = node.kong("health -p <PREFIX>");
+    assert_eq!(output.code, 1);
+    assert_eq!(output.stderr, cli_error("no such prefix: <PREFIX>"));
 
-    let ran = node.kong("start -c <CONF>");
-    assert_eq!((ran.code, ran.err.as_str()), (0, ""));
+    // The first start creates the prefix.
+    let output = node.kong("start -c <CONF>");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stderr, "");
     assert_eq!(
-        ran.out,
+        output.stdout,
         "Kong started\nprefix directory <PREFIX> not found, trying to create it\n"
     );
     for file in [
@@ -24,17 +30,17 @@ fn a_node_starts_once_reports_health_and_quits() {
     ] {
         assert!(node.prefix().join(file).exists(), "{file}");
     }
-    use std::os::unix::fs::PermissionsExt;
     let mode = std::fs::metadata(node.prefix().join(".kong_env"))
         .unwrap()
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o640);
 
-    let master = node.master().unwrap();
+    // The processes look like those of nginx.
+    let master = node.master_pid().unwrap();
     let title = std::fs::read_to_string(format!("/proc/{master}/cmdline")).unwrap();
     assert_eq!(
-        node.placeholders(title.trim_end_matches('\0')),
+        node.with_placeholders(title.trim_end_matches('\0')),
         "nginx: master process <OPENRESTY>/nginx/sbin/nginx -p <PREFIX> -c nginx.conf"
     );
     let environment = std::fs::read(format!("/proc/{master}/environ")).unwrap();
@@ -42,7 +48,7 @@ fn a_node_starts_once_reports_health_and_quits() {
         environment.iter().all(|byte| *byte == 0),
         "nginx overwrites its environment"
     );
-    node.until("both workers have their title", || {
+    node.wait_until("both workers have their title", || {
         node.workers()
             .values()
             .filter(|title| *title == "nginx: worker process")
@@ -50,18 +56,22 @@ fn a_node_starts_once_reports_health_and_quits() {
             == 2
     });
 
-    let ran = node.kong("health -p <PREFIX>");
+    // A running node is healthy, and does not start a second time.
+    let output = node.kong("health -p <PREFIX>");
+    assert_eq!(output.code, 0);
     assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (0, "nginx.......running\n\nKong is healthy at <PREFIX>\n")
+        output.stdout,
+        "nginx.......running\n\nKong is healthy at <PREFIX>\n"
     );
-    let ran = node.kong("start -c <CONF>");
+    let output = node.kong("start -c <CONF>");
+    assert_eq!(output.code, 1);
     assert_eq!(
-        (ran.code, ran.err),
-        (1, error("Kong is already running in <PREFIX>"))
+        output.stderr,
+        cli_error("Kong is already running in <PREFIX>")
     );
 
-    node.until("the node is ready", || node.ready().0 == 200);
+    // Only the Status API has `/status/ready`; the Admin API does not.
+    node.wait_until("the node is ready", || node.readiness().status == 200);
     assert_eq!(node.get("/status/ready").json()["message"], "Not found");
     let status = node.get("/status").json();
     assert_eq!(status["configuration_hash"].as_str().unwrap().len(), 32);
@@ -73,50 +83,71 @@ fn a_node_starts_once_reports_health_and_quits() {
         2
     );
 
-    let ran = node.kong("quit -p <PREFIX>");
-    assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (0, "Kong stopped (gracefully)\n")
-    );
-    assert_eq!(node.master(), None);
+    let output = node.kong("quit -p <PREFIX>");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "Kong stopped (gracefully)\n");
+    assert_eq!(node.master_pid(), None);
     assert!(node.log().contains("signal 3 (SIGQUIT) received from "));
 
-    let ran = node.kong("health -p <PREFIX>");
-    assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (1, "nginx.......not running\n")
-    );
-    assert_eq!(ran.err, error("Kong is not running at <PREFIX>"));
+    // Commands that need a running node now fail.
+    let output = node.kong("health -p <PREFIX>");
+    assert_eq!(output.code, 1);
+    assert_eq!(output.stdout, "nginx.......not running\n");
+    assert_eq!(output.stderr, cli_error("Kong is not running at <PREFIX>"));
     for verb in ["stop", "quit", "reload -c <CONF>"] {
-        let ran = node.kong(&format!("{verb} -p <PREFIX>"));
+        let output = node.kong(&format!("{verb} -p <PREFIX>"));
+        assert_eq!(output.code, 1, "{verb}");
         assert_eq!(
-            (ran.code, ran.err),
-            (1, error("nginx not running in prefix: <PREFIX>")),
+            output.stderr,
+            cli_error("nginx not running in prefix: <PREFIX>"),
             "{verb}"
         );
     }
 }
 
 #[test]
-fn stop_is_fast_and_says_so() {
+fn stop_cuts_an_open_request_off_but_quit_waits_for_it() {
     let node = Node::dbless();
-    let ran = node.kong("stop -p <PREFIX>");
-    assert_eq!(
-        (ran.code, ran.out.as_str(), ran.err.as_str()),
-        (0, "Kong stopped\n", "")
-    );
-    node.until("the master is gone", || node.master().is_none());
-    assert!(node.log().contains("signal 15 (SIGTERM) received from "));
+
+    // The request never ends and the client stays, so Kong can only exit by cutting it off.
+    let request = node.open_endless_request();
+    let output = node.kong("stop -p <PREFIX>");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "Kong stopped\n");
+    assert_eq!(output.stderr, "");
+    node.wait_until("the master is gone", || node.master_pid().is_none());
+    drop(request);
+
+    // No worker began to drain, and none lingered until the master killed it.
+    let log = node.log();
+    assert!(log.contains("signal 15 (SIGTERM) received from "), "{log}");
+    assert!(!log.contains("gracefully shutting down"), "{log}");
+    assert!(!log.contains("exited on signal"), "{log}");
+
+    // The same request keeps `quit` waiting until the client leaves.
+    node.start();
+    thread::scope(|scope| {
+        let request = node.open_endless_request();
+        let quit = scope.spawn(|| node.kong("quit -p <PREFIX> --timeout 600"));
+        node.wait_until("only the worker with the request is left", || {
+            node.workers().len() == 1 && node.draining_workers() == 1
+        });
+        assert!(!quit.is_finished());
+
+        drop(request);
+        assert_eq!(quit.join().unwrap().stdout, "Kong stopped (gracefully)\n");
+    });
 }
 
 #[test]
 fn a_restart_without_a_file_comes_up_with_kongs_defaults() {
     let node = Node::dbless();
-    let ran = node.kong("restart -p <PREFIX>");
-    assert_eq!((ran.code, ran.out.as_str()), (1, "Kong stopped\n"));
+    let output = node.kong("restart -p <PREFIX>");
+    assert_eq!(output.code, 1);
+    assert_eq!(output.stdout, "Kong stopped\n");
     assert_eq!(
-        ran.err,
-        error(
+        output.stderr,
+        cli_error(
             "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused"
         )
     );
@@ -131,73 +162,85 @@ fn a_restart_without_a_file_comes_up_with_kongs_defaults() {
 
 #[test]
 fn bad_settings_are_refused_and_unknown_ones_are_not() {
-    let node = Node::new(&Datastore::Declarative(DECLARATIVE));
-    node.set("no_such_key", "1");
-    let ran = node.kong("check <CONF>");
-    assert_eq!(
-        (ran.code, ran.out.as_str()),
-        (0, "configuration at <CONF> is valid\n")
+    let node = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
+    node.set_conf("no_such_key", "1");
+    let output = node.kong("check <CONF>");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "configuration at <CONF> is valid\n");
+
+    node.set_conf("log_level", "nonsense");
+    let message = "log_level has an invalid value: 'nonsense' (debug, info, notice, warn, error, crit, alert, emerg)";
+    let output = node.kong("start -c <CONF>");
+    assert_eq!(output.code, 1);
+    assert_eq!(output.stderr, cli_error(message));
+    let output = node.kong("check <CONF>");
+    assert_eq!(output.code, 1, "{output:?}");
+    assert!(
+        output.stderr.ends_with(&format!(" [error] {message}\n")),
+        "{output:?}"
     );
-    node.set("log_level", "nonsense");
-    let words = "log_level has an invalid value: 'nonsense' (debug, info, notice, warn, error, crit, alert, emerg)";
-    let ran = node.kong("start -c <CONF>");
-    assert_eq!((ran.code, ran.err), (1, error(words)));
-    let ran = node.kong("check <CONF>");
-    assert!(ran.code == 1, "{ran:?}");
-    assert!(ran.err.ends_with(&format!(" [error] {words}\n")), "{ran:?}");
-    let ran = node.kong("start -c /nowhere/kong.conf");
-    assert_eq!(
-        (ran.code, ran.err),
-        (1, error("no file at: /nowhere/kong.conf"))
-    );
+
+    let output = node.kong("start -c /nowhere/kong.conf");
+    assert_eq!(output.code, 1);
+    assert_eq!(output.stderr, cli_error("no file at: /nowhere/kong.conf"));
 }
 
 #[test]
 fn a_taken_port_is_tried_five_times() {
     let node = Node::dbless();
-    let other = Node::new(&Datastore::Declarative(DECLARATIVE));
-    other.set("proxy_listen", &format!("{}:8000", node.ip));
-    let ran = other.kong("start -c <CONF>");
-    assert_eq!(ran.code, 1);
-    assert_eq!(ran.err.matches("bind() to").count(), 5, "{}", ran.err);
+    let other = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
+    other.set_conf("proxy_listen", &format!("{}:8000", node.ip));
+    let output = other.kong("start -c <CONF>");
+    assert_eq!(output.code, 1);
+    assert_eq!(
+        output.stderr.matches("bind() to").count(),
+        5,
+        "{}",
+        output.stderr
+    );
     assert!(
-        ran.err
+        output
+            .stderr
             .contains(":8000 failed (98: Address already in use)"),
         "{}",
-        ran.err
+        output.stderr
     );
     assert!(
-        ran.err
+        output
+            .stderr
             .contains("nginx: [emerg] still could not bind()\n\n\n  Run with --v"),
         "{}",
-        ran.err
+        output.stderr
     );
+}
+
+fn logs_loading(log: &str, plugin: &str) -> bool {
+    log.contains(&format!(
+        " [lua] plugins.lua:300: load_plugin(): Loading plugin: {plugin}\n"
+    ))
 }
 
 #[test]
 fn at_level_debug_the_log_names_every_plugin_as_it_is_loaded() {
-    let node = Node::new(&Datastore::Declarative(DECLARATIVE));
-    node.set("log_level", "debug");
+    let node = Node::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
+    node.set_conf("log_level", "debug");
     node.start();
-    let loading = |log: &str, plugin: &str| {
-        log.contains(&format!(
-            " [lua] plugins.lua:300: load_plugin(): Loading plugin: {plugin}\n"
-        ))
-    };
     let log = node.log();
-    assert!(loading(&log, "key-auth"), "{log}");
-    assert!(loading(&log, "golden"), "{log}");
-    node.until("the Admin API's routes were looked for", || {
+    assert!(logs_loading(&log, "key-auth"), "{log}");
+    assert!(logs_loading(&log, "golden"), "{log}");
+    node.wait_until("the Admin API's routes were looked for", || {
         node.log()
             .contains(" [lua] init.lua:120: No API endpoints loaded for plugin: golden\n")
     });
-    let from = node.log().len();
-    node.reload_through();
+
+    let log_offset = node.log().len();
+    node.reload_and_wait();
     let log = node.log();
-    assert!(loading(&log[from..], "key-auth"), "{log}");
-    assert!(loading(&log[from..], "golden"), "{log}");
+    assert!(logs_loading(&log[log_offset..], "key-auth"), "{log}");
+    assert!(logs_loading(&log[log_offset..], "golden"), "{log}");
+
     // The operator sees nothing of it, even with `--vv`.
-    let ran = node.kong("reload -c <CONF> -p <PREFIX> --vv");
-    assert!(ran.code == 0, "{ran:?}");
-    assert!(!ran.out.contains("Loading plugin"), "{ran:?}");
+    let output = node.kong("reload -c <CONF> -p <PREFIX> --vv");
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(!output.stdout.contains("Loading plugin"), "{output:?}");
 }

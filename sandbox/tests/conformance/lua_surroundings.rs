@@ -1,97 +1,91 @@
-//! Statements at the top level of a handler: whether `config parse`, a start and a reload accept them.
+//! What a plugin's Lua code can use: at the top level of its handler, and while it serves requests.
 
-use crate::node::{Datastore, GOLDEN_SCHEMA, Node};
+use rustix::process::Signal;
 
-/// Statement, then whether parse, start and reload accept it.
-const STATEMENTS: &[(&str, bool, bool, bool)] = &[
-    ("local v = ngx.shared.nosuch and 1", true, true, true),
+use crate::node::{Datastore, EMPTY_CONFIG, Node, send_signal};
+
+/// Whether each way of loading a plugin accepts a statement at the top level of its handler.
+struct Verdicts {
+    parse: bool,
+    start: bool,
+    reload: bool,
+}
+
+/// Statements, grouped by how a real Kong treats them.
+const STATEMENTS: &[(Verdicts, &[&str])] = &[
     (
-        "assert(ngx.timer.at(0, function() end))",
-        true,
-        false,
-        false,
-    ),
-    ("kong.timer:at(0, function() end)", false, false, false),
-    ("local dao = kong.db.plugins", false, true, true),
-    (
-        "for p in kong.db.plugins:each() do break end",
-        false,
-        true,
-        true,
-    ),
-    (
-        "kong.cache:get(\"k\", nil, function() return 1 end)",
-        false,
-        false,
-        false,
-    ),
-    ("ngx.sleep(0.001)", true, true, true),
-    (
-        "assert(kong.configuration.role == \"traditional\")",
-        true,
-        true,
-        true,
-    ),
-    (
-        "assert(kong.configuration.database == \"postgres\")",
-        false,
-        false,
-        false,
-    ),
-    ("assert(os.getenv(\"STANDIN_UNSET\"))", false, false, false),
-    ("local f = io.popen(\"true\"):close()", true, true, true),
-    (
-        "require(\"ffi\").cdef[[ int standin_nothing(void); ]]",
-        true,
-        true,
-        true,
+        Verdicts {
+            parse: true,
+            start: true,
+            reload: true,
+        },
+        &[
+            "local v = ngx.shared.nosuch and 1",
+            "ngx.sleep(0.001)",
+            r#"assert(kong.configuration.role == "traditional")"#,
+            r#"local f = io.popen("true"):close()"#,
+            r#"require("ffi").cdef[[ int standin_nothing(void); ]]"#,
+            r#"local http = require "resty.http" local c = http.new()"#,
+            r#"local u = require "kong.tools.utils""#,
+            r#"kong.log.notice("hello")"#,
+            "local id = ngx.worker.id()",
+            "local id = assert(kong.node.get_id())",
+            "golden_global = 1",
+            "local cjson = require \"cjson.safe\" \
+             assert(cjson.decode(cjson.encode({ a = { 1 } })).a[1] == 1)",
+            "assert(ngx.re.match(\"a1\", [[\\d]])[0] == \"1\")",
+        ],
     ),
     (
-        "require(\"ffi\").load(\"standin-no-such-library\")",
-        false,
-        false,
-        false,
+        Verdicts {
+            parse: false,
+            start: false,
+            reload: false,
+        },
+        &[
+            "kong.timer:at(0, function() end)",
+            r#"kong.cache:get("k", nil, function() return 1 end)"#,
+            r#"assert(kong.configuration.database == "postgres")"#,
+            r#"assert(os.getenv("STANDIN_UNSET"))"#,
+            r#"require("ffi").load("standin-no-such-library")"#,
+            r#"require "nosuch""#,
+            r#"require "kong.plugins.broken.util""#,
+            r#"require "kong.singletons""#,
+            "local h = ngx.var.host",
+            "local h = ngx.req.get_headers()",
+            r#"kong.response.set_header("X", "y")"#,
+            r#"local B = require("kong.plugins.base_plugin"):extend()"#,
+        ],
     ),
+    // The master's init phase has no timers.
     (
-        "local http = require \"resty.http\" local c = http.new()",
-        true,
-        true,
-        true,
+        Verdicts {
+            parse: true,
+            start: false,
+            reload: false,
+        },
+        &["assert(ngx.timer.at(0, function() end))"],
     ),
-    ("require \"nosuch\"", false, false, false),
-    ("require \"kong.plugins.broken.util\"", false, false, false),
-    ("local u = require \"kong.tools.utils\"", true, true, true),
-    ("require \"kong.singletons\"", false, false, false),
-    ("local h = ngx.var.host", false, false, false),
-    ("local h = ngx.req.get_headers()", false, false, false),
-    ("kong.log.notice(\"hello\")", true, true, true),
+    // The command line has no datastore.
     (
-        "kong.response.set_header(\"X\", \"y\")",
-        false,
-        false,
-        false,
+        Verdicts {
+            parse: false,
+            start: true,
+            reload: true,
+        },
+        &[
+            "local dao = kong.db.plugins",
+            "for p in kong.db.plugins:each() do break end",
+        ],
     ),
-    ("local id = ngx.worker.id()", true, true, true),
-    ("local id = \"w\" .. ngx.worker.id()", true, true, false),
-    ("local id = assert(kong.node.get_id())", true, true, true),
-    ("golden_global = 1", true, true, true),
+    // The worker id is 0 in a master's first init, and nil in a reload.
     (
-        "local B = require(\"kong.plugins.base_plugin\"):extend()",
-        false,
-        false,
-        false,
-    ),
-    (
-        "local cjson = require \"cjson.safe\" assert(cjson.decode(cjson.encode({ a = { 1 } })).a[1] == 1)",
-        true,
-        true,
-        true,
-    ),
-    (
-        "assert(ngx.re.match(\"a1\", [[\\d]])[0] == \"1\")",
-        true,
-        true,
-        true,
+        Verdicts {
+            parse: true,
+            start: true,
+            reload: false,
+        },
+        &[r#"local id = "w" .. ngx.worker.id()"#],
     ),
 ];
 
@@ -102,75 +96,66 @@ fn handler(statement: &str) -> String {
 #[test]
 fn top_level_statements_pass_and_fail_as_in_kong() {
     let node = Node::dbless();
-    std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
-    let root = node.root.path().display().to_string();
-    for (statement, parse, boot, reload) in STATEMENTS {
-        node.plugin(
-            "broken",
-            &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)],
-        );
-        node.set("plugins", "bundled,golden,broken");
-        let ran = node.kong(&format!(
-            "config parse {root}/empty.yml -c <CONF> -p {root}/scratch"
-        ));
-        assert_eq!(ran.code == 0, *parse, "parse of {statement}: {ran:?}");
-
-        let scratch = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
-        scratch.plugin(
-            "broken",
-            &[("handler", &handler(statement)), ("schema", GOLDEN_SCHEMA)],
-        );
-        scratch.set("plugins", "broken");
-        let ran = scratch.kong("start -c <CONF>");
-        assert_eq!(ran.code == 0, *boot, "boot of {statement}: {ran:?}");
-
-        if *reload {
-            node.reload_through();
-        } else {
-            let log = node.reload_refused();
-            assert!(
-                log.contains("error loading module 'kong.plugins.broken.handler':\n"),
-                "{statement}: {log}"
-            );
+    for (expected, statements) in STATEMENTS {
+        for statement in *statements {
+            assert_verdicts(&node, statement, expected);
         }
-        node.set("plugins", "bundled,golden");
-        node.reload_through();
     }
+}
+
+/// Loads a plugin with this statement in all three ways, and then takes it out of the node again.
+fn assert_verdicts(node: &Node, statement: &str, expected: &Verdicts) {
+    node.write_handler("broken", &handler(statement));
+    node.set_conf("plugins", "bundled,golden,broken");
+    let output = node.parse_empty_config();
+    assert_eq!(
+        output.code == 0,
+        expected.parse,
+        "parse of {statement}: {output:?}"
+    );
+
+    let scratch = Node::new(&Datastore::Declarative(EMPTY_CONFIG));
+    scratch.write_handler("broken", &handler(statement));
+    scratch.set_conf("plugins", "broken");
+    let output = scratch.kong("start -c <CONF>");
+    assert_eq!(
+        output.code == 0,
+        expected.start,
+        "boot of {statement}: {output:?}"
+    );
+
+    if expected.reload {
+        node.reload_and_wait();
+    } else {
+        let log = node.reload_expecting_refusal();
+        assert!(
+            log.contains("error loading module 'kong.plugins.broken.handler':\n"),
+            "{statement}: {log}"
+        );
+    }
+    node.set_conf("plugins", "bundled,golden");
+    node.reload_and_wait();
 }
 
 #[test]
 fn exit_at_top_level_ends_the_master_and_leaves_the_workers() {
     let node = Node::dbless();
     let old = node.workers();
-    node.plugin(
-        "broken",
-        &[
-            ("handler", &handler("os.exit(0)")),
-            ("schema", GOLDEN_SCHEMA),
-        ],
-    );
-    node.set("plugins", "bundled,golden,broken");
-    std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
-    let root = node.root.path().display().to_string();
-    assert_eq!(
-        node.kong(&format!(
-            "config parse {root}/empty.yml -c <CONF> -p {root}/scratch"
-        ))
-        .code,
-        0
-    );
-    let master = node.master().unwrap();
+    node.write_handler("broken", &handler("os.exit(0)"));
+    node.set_conf("plugins", "bundled,golden,broken");
+    assert_eq!(node.parse_empty_config().code, 0);
+
+    let master = node.master_pid().unwrap();
     node.reload();
-    node.until("the master is gone", || {
+    node.wait_until("the master is gone", || {
         !std::path::Path::new(&format!("/proc/{master}")).exists()
     });
     assert_eq!(node.get("/status").status, 200, "the old workers live on");
-    assert_eq!(node.ready().0, 503);
+    assert_eq!(node.readiness().status, 503);
+
+    // Without a master, dropping the node would not find these workers.
     for pid in old.keys() {
-        let _ = rustix::process::kill_process(
-            rustix::process::Pid::from_raw(*pid).unwrap(),
-            rustix::process::Signal::KILL,
-        );
+        let _ = send_signal(*pid, Signal::KILL);
     }
 }
 
@@ -178,19 +163,23 @@ fn exit_at_top_level_ends_the_master_and_leaves_the_workers() {
 fn a_lazy_require_finds_what_is_on_disk_at_that_moment() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    let lazy = "local H = { PRIORITY = 10, VERSION = \"1.0.0\" }\nfunction H:access() kong.response.exit(200, require(\"kong.plugins.broken.late\").text) end\nreturn H\n";
-    node.plugin("broken", &[("handler", lazy), ("schema", GOLDEN_SCHEMA)]);
-    node.set("plugins", "bundled,golden,broken");
-    node.apply("{\"name\":\"broken\"}");
-    node.until("the plugin acts", || node.proxy("/a").status == 500);
+    let lazy = r#"local H = { PRIORITY = 10, VERSION = "1.0.0" }
+function H:access() kong.response.exit(200, require("kong.plugins.broken.late").text) end
+return H
+"#;
+    node.write_handler("broken", lazy);
+    node.set_conf("plugins", "bundled,golden,broken");
+    node.configure_plugin(r#"{"name":"broken"}"#);
+    node.wait_until("the plugin acts", || node.proxy("/a").status == 500);
     assert!(
         node.log()
             .contains("module 'kong.plugins.broken.late' not found:"),
         "{}",
         node.log()
     );
+
     std::fs::write(
-        node.lua().join("kong/plugins/broken/late.lua"),
+        node.lua_dir().join("kong/plugins/broken/late.lua"),
         "return { text = \"late\" }\n",
     )
     .unwrap();
@@ -259,13 +248,15 @@ return {
 fn a_typical_plugin_loads_validates_and_runs() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    node.plugin(
+    node.write_plugin(
         "usual",
         &[("handler", USUAL_HANDLER), ("schema", USUAL_SCHEMA)],
     );
-    node.set("plugins", "bundled,golden,usual");
+    node.set_conf("plugins", "bundled,golden,usual");
+
+    // The schema fills in its defaults.
     let entity =
-        node.apply("{\"name\":\"usual\",\"config\":{\"limits\":{\"a\":1.5},\"inner\":{}}}");
+        node.configure_plugin(r#"{"name":"usual","config":{"limits":{"a":1.5},"inner":{}}}"#);
     assert_eq!(
         entity["config"],
         serde_json::json!({
@@ -273,7 +264,9 @@ fn a_typical_plugin_loads_validates_and_runs() {
             "limits": {"a": 1.5}, "inner": {"on": true}, "hosts": ["a.b"],
         })
     );
-    node.until("the timer has ticked in the answering worker", || {
+
+    // The handler's phases and its timer run.
+    node.wait_until("the timer has ticked in the answering worker", || {
         node.proxy("/a")
             .headers
             .get("x-tick")
@@ -287,6 +280,8 @@ fn a_typical_plugin_loads_validates_and_runs() {
         node.get("/").json()["plugins"]["available_on_server"]["usual"]["version"],
         "0.3.1"
     );
+
+    // The schema rejects invalid values with Kong's messages.
     for (config, message) in [
         (
             r#"{"ttl":0}"#,
@@ -316,17 +311,18 @@ fn a_typical_plugin_loads_validates_and_runs() {
     ] {
         let refused = node.post(
             "/schemas/plugins/validate",
-            &format!("{{\"name\":\"usual\",\"config\":{config}}}"),
+            &format!(r#"{{"name":"usual","config":{config}}}"#),
         );
+        assert_eq!(refused.status, 400, "{refused:?}");
         assert_eq!(
-            (refused.status, refused.json()["message"].as_str()),
-            (400, Some(message)),
+            refused.json()["message"].as_str(),
+            Some(message),
             "{refused:?}"
         );
     }
     let refused = node.post(
         "/plugins",
-        "{\"name\":\"usual\",\"consumer\":{\"id\":\"11111111-1111-4111-8111-111111111111\"}}",
+        r#"{"name":"usual","consumer":{"id":"11111111-1111-4111-8111-111111111111"}}"#,
     );
     assert_eq!(
         refused.json()["message"],

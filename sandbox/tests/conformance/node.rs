@@ -1,4 +1,8 @@
-//! A stand-in node for tests: a prefix, a Lua tree, a kong.conf, and functions to inspect it.
+//! The fixture of the conformance tests: one stand-in Kong in a temporary directory.
+//!
+//! Every node has two workers and the test plugin `golden`, which sets a response header. Commands,
+//! output and logs use placeholders such as `<CONF>` and `<PREFIX>` for the node's paths, as the
+//! recordings of the real Kong do.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,9 +14,17 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// A good plugin, as the scenarios use it.
+pub const PROXY_PORT: u16 = 8000;
+pub const ADMIN_PORT: u16 = 8001;
+pub const STATUS_PORT: u16 = 8007;
+pub const WORKERS: usize = 2;
+/// The status of an [`Answer`] if the connection was refused or closed.
+pub const NO_ANSWER: u16 = 0;
+
+/// The handler of `golden`, a valid plugin. Its header shows its version and its configured value.
 pub const GOLDEN_HANDLER: &str = r#"local H = { PRIORITY = 1000, VERSION = "1.0.0" }
 function H:header_filter(conf)
   kong.response.set_header("X-Golden", "golden " .. H.VERSION .. " " .. tostring(conf.value))
@@ -20,7 +32,7 @@ end
 return H
 "#;
 
-/// Its schema.
+/// The schema of `golden`. Other test plugins use it too.
 pub const GOLDEN_SCHEMA: &str = r#"local typedefs = require "kong.db.schema.typedefs"
 return {
   name = "golden",
@@ -38,19 +50,29 @@ return {
 }
 "#;
 
-/// A service with this host is answered by the stand-in itself.
-pub const DECLARATIVE: &str = "_format_version: \"3.0\"\nservices:\n- name: s1\n  url: http://standin-delay\n  routes:\n  \
-    - name: r1\n    paths: [\"/a\"]\n";
+/// A configuration with the route `/a`. The stand-in itself answers for the host `standin-delay`,
+/// after the seconds in the query's `delay`.
+pub const ONE_ROUTE_CONFIG: &str = r#"_format_version: "3.0"
+services:
+- name: s1
+  url: http://standin-delay
+  routes:
+  - name: r1
+    paths: ["/a"]
+"#;
 
-/// Deadline for every wait.
+/// A declarative configuration without entities.
+pub const EMPTY_CONFIG: &str = "_format_version: \"3.0\"\n";
+
+/// How long a request waits for data.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of a command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     pub code: i32,
-    pub out: String,
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 /// An HTTP answer; header names are lower case.
@@ -67,12 +89,22 @@ impl Answer {
     }
 }
 
+/// The answer of `/status/ready`.
+#[derive(Debug)]
+pub struct Readiness {
+    pub status: u16,
+    pub message: String,
+}
+
 /// Where a node keeps its entities.
 pub enum Datastore<'a> {
+    /// No database, but a declarative file with this text.
     Declarative(&'a str),
+    /// A database in this directory, which several nodes can share.
     Database(&'a Path),
 }
 
+/// A Kong node. Dropping it kills its processes.
 pub struct Node {
     pub root: tempfile::TempDir,
     pub ip: String,
@@ -94,15 +126,15 @@ impl Node {
             ip,
             conf: Mutex::new(BTreeMap::new()),
         };
-        let lua_path = format!("{}/?.lua;;", node.lua().display());
+        let lua_path = format!("{}/?.lua;;", node.lua_dir().display());
         for (key, value) in [
             ("prefix", node.prefix().display().to_string()),
-            ("proxy_listen", format!("{}:8000", node.ip)),
-            ("admin_listen", format!("{}:8001", node.ip)),
-            ("status_listen", format!("{}:8007", node.ip)),
+            ("proxy_listen", format!("{}:{PROXY_PORT}", node.ip)),
+            ("admin_listen", format!("{}:{ADMIN_PORT}", node.ip)),
+            ("status_listen", format!("{}:{STATUS_PORT}", node.ip)),
             ("admin_gui_listen", "off".to_owned()),
             ("anonymous_reports", "off".to_owned()),
-            ("nginx_worker_processes", "2".to_owned()),
+            ("nginx_worker_processes", WORKERS.to_string()),
             ("lua_package_path", lua_path),
             ("plugins", "bundled,golden".to_owned()),
             ("db_update_frequency", "0.2".to_owned()),
@@ -114,24 +146,21 @@ impl Node {
             Datastore::Declarative(text) => {
                 let file = node.path("config.yml");
                 fs::write(&file, text).unwrap();
-                node.set("database", "off");
-                node.set("declarative_config", &file.display().to_string());
+                node.set_conf("database", "off");
+                node.set_conf("declarative_config", &file.display().to_string());
             }
             Datastore::Database(directory) => {
-                node.set("database", "postgres");
-                node.set("pg_host", &directory.display().to_string());
+                node.set_conf("database", "postgres");
+                node.set_conf("pg_host", &directory.display().to_string());
             }
         }
-        node.plugin(
-            "golden",
-            &[("handler", GOLDEN_HANDLER), ("schema", GOLDEN_SCHEMA)],
-        );
+        node.write_handler("golden", GOLDEN_HANDLER);
         node
     }
 
     /// A running node without a database, with a route `/a`.
     pub fn dbless() -> Self {
-        let node = Self::new(&Datastore::Declarative(DECLARATIVE));
+        let node = Self::new(&Datastore::Declarative(ONE_ROUTE_CONFIG));
         node.start();
         node
     }
@@ -140,18 +169,21 @@ impl Node {
     pub fn database(directory: &Path) -> Self {
         let node = Self::new(&Datastore::Database(directory));
         node.start();
-        assert_eq!(
-            node.post("/services", r#"{"name":"s1","url":"http://standin-delay"}"#)
-                .status,
-            201
-        );
-        assert_eq!(
-            node.post("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#)
-                .status,
-            201
-        );
-        node.reload_through();
+        node.create("/services", r#"{"name":"s1","url":"http://standin-delay"}"#);
+        node.create("/services/s1/routes", r#"{"name":"r1","paths":["/a"]}"#);
+        node.reload_and_wait();
         node
+    }
+
+    /// Runs a test on a node without a database, and then on one with a database.
+    pub fn on_each_datastore(test: impl Fn(&Self)) {
+        test(&Self::dbless());
+        let directory = tempfile::tempdir().unwrap();
+        test(&Self::database(directory.path()));
+    }
+
+    pub fn has_database(&self) -> bool {
+        self.conf.lock().unwrap()["database"] != "off"
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -162,7 +194,7 @@ impl Node {
         self.path("kong")
     }
 
-    pub fn lua(&self) -> PathBuf {
+    pub fn lua_dir(&self) -> PathBuf {
         self.path("lua")
     }
 
@@ -171,7 +203,7 @@ impl Node {
     }
 
     /// Sets a line of kong.conf.
-    pub fn set(&self, key: &str, value: &str) {
+    pub fn set_conf(&self, key: &str, value: &str) {
         self.conf
             .lock()
             .unwrap()
@@ -180,7 +212,7 @@ impl Node {
     }
 
     /// Deletes a line of kong.conf.
-    pub fn unset(&self, key: &str) {
+    pub fn unset_conf(&self, key: &str) {
         self.conf.lock().unwrap().remove(key);
         self.write_conf();
     }
@@ -197,8 +229,8 @@ impl Node {
     }
 
     /// Writes a plugin's modules over whatever it had before.
-    pub fn plugin(&self, name: &str, modules: &[(&str, &str)]) {
-        let directory = self.lua().join("kong/plugins").join(name);
+    pub fn write_plugin(&self, name: &str, modules: &[(&str, &str)]) {
+        let directory = self.lua_dir().join("kong/plugins").join(name);
         // The directory may not exist.
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();
@@ -209,18 +241,25 @@ impl Node {
         }
     }
 
-    /// Runs `kong` with the words of `line`; `-c` and `-p` without a value get this node's.
-    pub fn kong(&self, line: &str) -> Ran {
-        self.kong_env(line, &[])
+    /// Writes a plugin that has this handler and the schema of `golden`.
+    pub fn write_handler(&self, name: &str, handler: &str) {
+        let modules = [("handler", handler), ("schema", GOLDEN_SCHEMA)];
+        self.write_plugin(name, &modules);
     }
 
-    pub fn kong_env(&self, line: &str, env: &[(&str, &str)]) -> Ran {
+    /// Runs `kong` with the words of `line`, in which `<CONF>`, `<PREFIX>` and `<TMP>` are replaced.
+    pub fn kong(&self, line: &str) -> CommandOutput {
+        self.kong_with_env(line, &[])
+    }
+
+    pub fn kong_with_env(&self, line: &str, env: &[(&str, &str)]) -> CommandOutput {
         let conf = self.conf_file();
         let prefix = self.prefix();
         let mut command = Command::new(env!("CARGO_BIN_EXE_kong"));
         for word in line.split_whitespace() {
             command.arg(
                 word.replace("<CONF>", &conf.display().to_string())
+                    .replace("<TMP>", &self.root.path().display().to_string())
                     .replace("<PREFIX>", &prefix.display().to_string()),
             );
         }
@@ -230,68 +269,69 @@ impl Node {
             .envs(env.iter().copied())
             .current_dir("/");
         let output = command.output().unwrap();
-        Ran {
+        CommandOutput {
             code: output.status.code().unwrap_or(-1),
-            out: self.placeholders(&String::from_utf8_lossy(&output.stdout)),
-            err: self.placeholders(&String::from_utf8_lossy(&output.stderr)),
+            stdout: self.with_placeholders(&String::from_utf8_lossy(&output.stdout)),
+            stderr: self.with_placeholders(&String::from_utf8_lossy(&output.stderr)),
         }
     }
 
+    /// Runs `kong config parse` in a scratch prefix, which loads the plugins that kong.conf lists.
+    pub fn parse_empty_config(&self) -> CommandOutput {
+        fs::write(self.path("empty.yml"), EMPTY_CONFIG).unwrap();
+        self.kong("config parse <TMP>/empty.yml -c <CONF> -p <TMP>/scratch")
+    }
+
     /// The text with this node's paths replaced by the placeholders of the recordings.
-    pub fn placeholders(&self, text: &str) -> String {
+    pub fn with_placeholders(&self, text: &str) -> String {
         text.replace(&self.conf_file().display().to_string(), "<CONF>")
             .replace(&self.prefix().display().to_string(), "<PREFIX>")
-            .replace(&self.lua().display().to_string(), "<LUA_PATH>")
+            .replace(&self.lua_dir().display().to_string(), "<LUA_PATH>")
             .replace(&self.root.path().display().to_string(), "<TMP>")
             .replace("/usr/local/share/lua/5.1", "<KONG_LUA>")
             .replace("/usr/local/openresty", "<OPENRESTY>")
     }
 
     pub fn start(&self) {
-        let ran = self.kong("start -c <CONF>");
-        assert_eq!(ran.code, 0, "{ran:?}");
-        self.until("the Admin API answers", || {
+        let output = self.kong("start -c <CONF>");
+        assert_eq!(output.code, 0, "{output:?}");
+        self.wait_until("the Admin API answers", || {
             self.get("/status").status == 200
         });
     }
 
     /// Runs `kong reload` like an operator. It exits 0 even if the reload fails.
     pub fn reload(&self) {
-        let ran = self.kong("reload -c <CONF> -p <PREFIX>");
-        assert_eq!(
-            (ran.code, ran.out.as_str(), ran.err.as_str()),
-            (0, "Kong reloaded\n", ""),
-            "{ran:?}"
-        );
+        let output = self.kong("reload -c <CONF> -p <PREFIX>");
+        assert_eq!(output.code, 0, "{output:?}");
+        assert_eq!(output.stdout, "Kong reloaded\n", "{output:?}");
+        assert_eq!(output.stderr, "", "{output:?}");
     }
 
-    /// Reloads and waits until only a complete new generation of workers is left.
-    pub fn reload_through(&self) {
+    /// Reloads, and waits until only new workers are left and the node is ready.
+    pub fn reload_and_wait(&self) {
         let old = self.workers();
         self.reload();
-        self.until("new workers replaced the old", || {
-            let now = self.workers();
-            now.len() == 2 && now.keys().all(|pid| !old.contains_key(pid))
-        });
-        self.until("the node is ready", || self.ready().0 == 200);
+        self.wait_until("new workers replaced the old", || self.has_replaced(&old));
+        self.wait_until("the node is ready", || self.readiness().status == 200);
     }
 
     /// Reloads, creates a plugin entity and reloads again, so that every worker has it. Without the second reload, each
     /// worker would load it on its own timer.
-    pub fn apply(&self, body: &str) -> Value {
-        self.reload_through();
+    pub fn configure_plugin(&self, body: &str) -> Value {
+        self.reload_and_wait();
         let created = self.post("/plugins", body);
         assert_eq!(created.status, 201, "{created:?}");
-        self.reload_through();
+        self.reload_and_wait();
         created.json()
     }
 
     /// Reloads and waits for the refusal in the log; returns the log's new text.
-    pub fn reload_refused(&self) -> String {
+    pub fn reload_expecting_refusal(&self) -> String {
         let old = self.workers();
         let from = self.log().len();
         self.reload();
-        self.until("the refusal is logged", || {
+        self.wait_until("the refusal is logged", || {
             let log = self.log();
             log[from..].contains("init_by_lua error") && log.ends_with('\n')
         });
@@ -299,7 +339,7 @@ impl Node {
         self.log()[from..].to_owned()
     }
 
-    pub fn master(&self) -> Option<i32> {
+    pub fn master_pid(&self) -> Option<i32> {
         fs::read_to_string(self.prefix().join("pids/nginx.pid"))
             .ok()?
             .trim()
@@ -309,15 +349,34 @@ impl Node {
 
     /// Children of the master with their titles.
     pub fn workers(&self) -> BTreeMap<i32, String> {
-        let Some(master) = self.master() else {
+        let Some(master) = self.master_pid() else {
             return BTreeMap::new();
         };
         children(master)
     }
 
+    /// Whether the node has a complete set of workers, and none of the `old` ones.
+    pub fn has_replaced(&self, old: &BTreeMap<i32, String>) -> bool {
+        let workers = self.workers();
+        workers.len() == WORKERS && workers.keys().all(|pid| !old.contains_key(pid))
+    }
+
+    /// The number of workers that only finish their open requests.
+    pub fn draining_workers(&self) -> usize {
+        self.workers()
+            .values()
+            .filter(|title| *title == "nginx: worker process is shutting down")
+            .count()
+    }
+
+    /// Sends HUP to the master. Unlike `kong reload`, this does not rewrite the prefix.
+    pub fn send_hup(&self) {
+        send_signal(self.master_pid().unwrap(), Signal::HUP).unwrap();
+    }
+
     pub fn log(&self) -> String {
         let raw = fs::read_to_string(self.prefix().join("logs/error.log")).unwrap_or_default();
-        self.placeholders(&raw)
+        self.with_placeholders(&raw)
     }
 
     /// A line of `.kong_env`.
@@ -329,43 +388,77 @@ impl Node {
             .map(str::to_owned)
     }
 
+    /// Sends `GET` to the Admin API.
     pub fn get(&self, path: &str) -> Answer {
-        self.http("GET", 8001, path, None)
+        self.http("GET", ADMIN_PORT, path, None)
     }
 
     pub fn post(&self, path: &str, body: &str) -> Answer {
-        self.http("POST", 8001, path, Some(body))
+        self.http("POST", ADMIN_PORT, path, Some(body))
+    }
+
+    /// Creates an entity through the Admin API, which must accept it.
+    #[track_caller]
+    pub fn create(&self, path: &str, body: &str) -> Value {
+        let answer = self.post(path, body);
+        assert_eq!(answer.status, 201, "{answer:?}");
+        answer.json()
+    }
+
+    /// Posts a declarative configuration to a node without a database.
+    pub fn post_config(&self, yaml: &str) -> Answer {
+        self.post("/config", &serde_json::json!({"config": yaml}).to_string())
     }
 
     pub fn send(&self, method: &str, path: &str, body: &str) -> Answer {
-        self.http(method, 8001, path, Some(body))
+        self.http(method, ADMIN_PORT, path, Some(body))
     }
 
     pub fn delete(&self, path: &str) -> Answer {
-        self.http("DELETE", 8001, path, None)
+        self.http("DELETE", ADMIN_PORT, path, None)
     }
 
+    pub fn connect_to_proxy(&self) -> TcpStream {
+        TcpStream::connect((self.ip.as_str(), PROXY_PORT)).unwrap()
+    }
+
+    /// Starts a request whose response never ends. It occupies a worker until the stream is dropped.
+    pub fn open_endless_request(&self) -> TcpStream {
+        let mut stream = self.connect_to_proxy();
+        write!(stream, "GET /a?delay=forever HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        // The first byte shows that a worker has the request.
+        stream.read_exact(&mut [0]).unwrap();
+        stream
+    }
+
+    /// Sends `GET` to the proxy.
     pub fn proxy(&self, path: &str) -> Answer {
-        self.http("GET", 8000, path, None)
+        self.http("GET", PROXY_PORT, path, None)
     }
 
     /// Value of the golden plugin's header on the proxy.
-    pub fn golden(&self) -> Option<String> {
+    pub fn golden_header(&self) -> Option<String> {
         self.proxy("/a").headers.remove("x-golden")
     }
 
-    /// Status and message of `/status/ready`.
-    pub fn ready(&self) -> (u16, String) {
-        let answer = self.http("GET", 8007, "/status/ready", None);
-        let message = serde_json::from_str::<Value>(&answer.body).unwrap_or_default();
-        (
-            answer.status,
-            message["message"].as_str().unwrap_or_default().to_owned(),
-        )
+    pub fn readiness(&self) -> Readiness {
+        let answer = self.http("GET", STATUS_PORT, "/status/ready", None);
+        let body = serde_json::from_str::<Value>(&answer.body).unwrap_or_default();
+        Readiness {
+            status: answer.status,
+            message: body["message"].as_str().unwrap_or_default().to_owned(),
+        }
+    }
+
+    #[track_caller]
+    pub fn assert_readiness(&self, status: u16, message: &str) {
+        let readiness = self.readiness();
+        assert_eq!(readiness.status, status, "{readiness:?}");
+        assert_eq!(readiness.message, message);
     }
 
     /// Whether the answering worker has loaded a plugin.
-    pub fn enabled(&self, plugin: &str) -> bool {
+    pub fn has_loaded(&self, plugin: &str) -> bool {
         self.get("/plugins/enabled").json()["enabled_plugins"]
             .as_array()
             .unwrap()
@@ -373,42 +466,49 @@ impl Node {
             .any(|name| name == plugin)
     }
 
-    /// One request on a connection of its own; status 0 when there is no answer.
+    /// Sends one request on a connection of its own.
     pub fn http(&self, method: &str, port: u16, path: &str, body: Option<&str>) -> Answer {
         let address = format!("{}:{port}", self.ip).parse().unwrap();
         http(address, method, path, body).unwrap_or(Answer {
-            status: 0,
+            status: NO_ANSWER,
             headers: BTreeMap::new(),
             body: String::new(),
         })
     }
 
     /// Polls until `done` returns true, or fails with `what`.
-    pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
+    pub fn wait_until(&self, what: &str, mut done: impl FnMut() -> bool) {
         crate::wait::until(what, || {
-            done().then_some(()).or_else(|| {
-                crate::wait::saw(self.log());
-                None
-            })
+            if done() {
+                return Some(());
+            }
+            // A timeout then shows the error log.
+            crate::wait::saw(self.log());
+            None
         });
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let Some(master) = self.master() else { return };
-        let signal = |pid: i32, signal: rustix::process::Signal| {
-            if let Some(pid) = rustix::process::Pid::from_raw(pid) {
-                // The process may already be gone.
-                let _ = rustix::process::kill_process(pid, signal);
-            }
+        let Some(master) = self.master_pid() else {
+            return;
         };
-        // Stop the master first, so that it forks no workers while its children are killed.
-        signal(master, rustix::process::Signal::STOP);
+        // Stop the master first, so that it forks no workers while its children are killed. Any of
+        // the processes may be gone already.
+        let _ = send_signal(master, Signal::STOP);
         for pid in children(master).into_keys().chain([master]) {
-            signal(pid, rustix::process::Signal::KILL);
+            let _ = send_signal(pid, Signal::KILL);
         }
     }
+}
+
+pub fn send_signal(pid: i32, signal: Signal) -> rustix::io::Result<()> {
+    kill_process(Pid::from_raw(pid).ok_or(rustix::io::Errno::SRCH)?, signal)
+}
+
+pub fn kill_worker(pid: i32) {
+    send_signal(pid, Signal::KILL).unwrap();
 }
 
 /// Sends a request on a connection of its own. A body is JSON or a form.
@@ -432,6 +532,7 @@ pub fn http(
         "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     )?;
+
     let mut text = Vec::new();
     stream.read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
@@ -464,15 +565,12 @@ pub fn children(parent: i32) -> BTreeMap<i32, String> {
         let Ok(stat) = fs::read_to_string(entry.path().join("stat")) else {
             continue;
         };
-        let fields: Vec<&str> = stat
-            .rsplit_once(')')
-            .unwrap_or_default()
-            .1
-            .split_whitespace()
-            .collect();
-        if fields.get(1).and_then(|ppid| ppid.parse().ok()) == Some(parent)
-            && fields.first() != Some(&"Z")
-        {
+        // The state and the parent follow the name, which is in parentheses and may have spaces.
+        let (_, after_name) = stat.rsplit_once(')').unwrap_or_default();
+        let mut fields = after_name.split_whitespace();
+        let is_zombie = fields.next() == Some("Z");
+        let parent_pid = fields.next().and_then(|pid| pid.parse().ok());
+        if parent_pid == Some(parent) && !is_zombie {
             let title = fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let title = String::from_utf8_lossy(&title)
                 .trim_end_matches('\0')
@@ -483,7 +581,7 @@ pub fn children(parent: i32) -> BTreeMap<i32, String> {
     found
 }
 
-/// The hint at the end of every `Error:`.
-pub fn error(message: &str) -> String {
+/// What Kong's command line prints to stderr for an error with this message.
+pub fn cli_error(message: &str) -> String {
     format!("Error: {message}\n\n  Run with --v (verbose) or --vv (debug) for more details\n")
 }

@@ -1,37 +1,35 @@
-//! Checks that commands make without changing the running node.
+//! The ways to test a configuration beside a running node: `kong config parse`, and a second Kong in
+//! a scratch prefix.
 
-use crate::node::{Datastore, GOLDEN_SCHEMA, Node};
+use crate::node::{Datastore, EMPTY_CONFIG, Node, cli_error};
 
 #[test]
 fn config_parse_reads_the_kong_env_of_a_prefix_that_has_one() {
     let node = Node::dbless();
-    std::fs::write(node.path("empty.yml"), "_format_version: \"3.0\"\n").unwrap();
-    node.set("plugins", "bundled,absent");
-    let empty = format!("{}/empty.yml", node.root.path().display());
-    // The running prefix knows nothing of the new list, so its own list is what loads.
-    let ran = node.kong(&format!("config parse {empty} -c <CONF>"));
-    assert_eq!((ran.code, ran.out.as_str()), (0, "parse successful\n"));
-    let scratch = format!("{}/scratch", node.root.path().display());
-    let ran = node.kong(&format!("config parse {empty} -c <CONF> -p {scratch}"));
-    assert_eq!(ran.code, 1);
-    let ran = node.kong(&format!("prepare -c <CONF> -p {scratch}"));
-    assert_eq!(ran.code, 0, "{ran:?}");
+    std::fs::write(node.path("empty.yml"), EMPTY_CONFIG).unwrap();
+    node.set_conf("plugins", "bundled,absent");
+
+    // The running prefix knows nothing of the new list, so Kong loads its old one.
+    let output = node.kong("config parse <TMP>/empty.yml -c <CONF>");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "parse successful\n");
+
+    // A scratch prefix gets the new list, and leaves the running node alone.
+    let output = node.kong("config parse <TMP>/empty.yml -c <CONF> -p <TMP>/scratch");
+    assert_eq!(output.code, 1);
+    let output = node.kong("prepare -c <CONF> -p <TMP>/scratch");
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(
         node.kong_env_line("plugins").as_deref(),
         Some("bundled,golden")
     );
-    assert_eq!(
-        node.ready(),
-        (200, "ready".to_owned()),
-        "the running node is untouched"
-    );
+    node.assert_readiness(200, "ready");
 }
 
 #[test]
 fn config_parse_reports_a_bad_file_by_its_place() {
     let node = Node::new(&Datastore::Declarative(""));
-    let scratch = format!("{}/scratch", node.root.path().display());
-    for (text, complaint) in [
+    for (text, message) in [
         (
             "plugins:\n- name: golden\n  config:\n    limit: 99\n",
             "in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'config':\n      in 'limit': value should be between 1 and 10\n",
@@ -46,19 +44,12 @@ fn config_parse_reports_a_bad_file_by_its_place() {
             "in 'services':\n  - in entry 1 of 'services':\n    in 'bogus': unknown field\n",
         ),
     ] {
-        std::fs::write(
-            node.path("bad.yml"),
-            format!("_format_version: \"3.0\"\n{text}"),
-        )
-        .unwrap();
-        let ran = node.kong(&format!(
-            "config parse {}/bad.yml -c <CONF> -p {scratch}",
-            node.root.path().display()
-        ));
-        assert_eq!(ran.code, 1);
+        std::fs::write(node.path("bad.yml"), format!("{EMPTY_CONFIG}{text}")).unwrap();
+        let output = node.kong("config parse <TMP>/bad.yml -c <CONF> -p <TMP>/scratch");
+        assert_eq!(output.code, 1);
         assert_eq!(
-            ran.err,
-            crate::node::error(&format!("Failed parsing:\n{}", complaint.trim_end()))
+            output.stderr,
+            cli_error(&format!("Failed parsing:\n{}", message.trim_end()))
         );
     }
 }
@@ -66,23 +57,25 @@ fn config_parse_reports_a_bad_file_by_its_place() {
 #[test]
 fn a_scratch_boot_runs_beside_the_node() {
     let node = Node::dbless();
-    let boot = Node::new(&Datastore::Declarative("_format_version: \"3.0\"\n"));
-    boot.set("proxy_listen", "off");
-    boot.set("nginx_worker_processes", "1");
-    boot.plugin("noisy", &[
-        ("handler", "local H = { PRIORITY = 1, VERSION = \"1.0.0\" }\nfunction H:init_worker() error(\"boom\") end\nreturn H\n"),
-        ("schema", GOLDEN_SCHEMA),
-    ]);
-    boot.set("plugins", "bundled,noisy");
-    boot.start();
-    assert_eq!(
-        boot.ready(),
-        (
-            503,
-            "no configuration available (empty configuration present)".to_owned()
-        )
+    let scratch = Node::new(&Datastore::Declarative(EMPTY_CONFIG));
+    scratch.set_conf("proxy_listen", "off");
+    scratch.set_conf("nginx_worker_processes", "1");
+    let handler = r#"local H = { PRIORITY = 1, VERSION = "1.0.0" }
+function H:init_worker() error("boom") end
+return H
+"#;
+    scratch.write_handler("noisy", handler);
+    scratch.set_conf("plugins", "bundled,noisy");
+
+    scratch.start();
+    scratch.assert_readiness(
+        503,
+        "no configuration available (empty configuration present)",
     );
-    boot.until("the failure is logged", || boot.log().contains("worker initialization error: failed to execute the \"init_worker\" handler for plugin \"noisy\": "));
-    assert_eq!(boot.kong("quit -p <PREFIX>").code, 0);
+    let failure = "worker initialization error: failed to execute the \"init_worker\" handler for \
+                   plugin \"noisy\": ";
+    scratch.wait_until("the failure is logged", || scratch.log().contains(failure));
+
+    assert_eq!(scratch.kong("quit -p <PREFIX>").code, 0);
     assert_eq!(node.proxy("/a").status, 200);
 }

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::{Map, Value};
 
+use crate::node::Answer;
+
 /// One request with its recorded answer.
 #[derive(Debug, Clone)]
 pub struct Exchange {
@@ -19,48 +21,62 @@ pub struct Exchange {
     pub answer: String,
 }
 
+impl Exchange {
+    fn from_request_line(line: &str) -> Self {
+        let (method, path) = line.split_once(' ').unwrap();
+        Self {
+            method: method.to_owned(),
+            path: path.trim_start_matches("http://ADMIN").to_owned(),
+            body: String::new(),
+            status: 0,
+            answer: String::new(),
+        }
+    }
+}
+
 /// Reads the exchanges of a recording. Lines of other forms are comments.
 pub fn read(text: &str) -> Vec<Exchange> {
-    let mut found: Vec<Exchange> = Vec::new();
-    let mut answering = false;
+    let mut exchanges: Vec<Exchange> = Vec::new();
+    let mut is_request_complete = false;
     for line in text.lines() {
         if let Some(request) = line.strip_prefix("> ") {
-            match found
-                .last_mut()
-                .filter(|last| !answering && last.body.is_empty())
-            {
-                Some(last) => last.body = request.to_owned(),
-                None => {
-                    let (method, path) = request.split_once(' ').unwrap();
-                    found.push(Exchange {
-                        method: method.to_owned(),
-                        path: path.trim_start_matches("http://ADMIN").to_owned(),
-                        body: String::new(),
-                        status: 0,
-                        answer: String::new(),
-                    });
+            match exchanges.last_mut() {
+                // The second `>` line of a request is its body.
+                Some(last) if !is_request_complete && last.body.is_empty() => {
+                    last.body = request.to_owned()
                 }
+                _ => exchanges.push(Exchange::from_request_line(request)),
             }
-            answering = false;
+            is_request_complete = false;
         } else if line.is_empty() || line.starts_with("===") {
-            answering = true;
-        } else if let Some(last) = found.last_mut() {
+            is_request_complete = true;
+        } else if let Some(last) = exchanges.last_mut() {
             if let Some(status) = line.strip_prefix("< HTTP ") {
                 last.status = status.split(' ').next().unwrap().parse().unwrap();
-                answering = true;
-            } else if answering && line.starts_with(['{', '[']) {
+                is_request_complete = true;
+            } else if is_request_complete && line.starts_with(['{', '[']) {
                 last.answer = line.to_owned();
             }
         }
     }
-    found
+    exchanges
 }
 
-/// What the server that is tested calls the ids of the recording.
+/// Maps each id in the recording to the id that the tested server chose for the same entity.
 #[derive(Debug, Default, Clone)]
-struct Ids(BTreeMap<String, String>);
+struct IdMap(BTreeMap<String, String>);
 
-impl Ids {
+impl IdMap {
+    /// Pairs two ids. Returns `false` if the expected one is paired already.
+    fn pair(&mut self, expected: &str, actual: &str) -> bool {
+        let is_translated = self.0.values().any(|id| id == expected);
+        !is_translated
+            && self
+                .0
+                .insert(expected.to_owned(), actual.to_owned())
+                .is_none()
+    }
+
     fn translate(&self, text: &str) -> String {
         self.0
             .iter()
@@ -69,8 +85,8 @@ impl Ids {
 }
 
 /// Sends every request and compares its answer. Returns one text for each difference.
-pub fn compare(exchanges: &[Exchange], send: impl Fn(&Exchange) -> (u16, String)) -> Vec<String> {
-    let mut ids = Ids::default();
+pub fn compare(exchanges: &[Exchange], send: impl Fn(&Exchange) -> Answer) -> Vec<String> {
+    let mut ids = IdMap::default();
     let mut differences = Vec::new();
     for recorded in exchanges {
         let request = Exchange {
@@ -78,10 +94,11 @@ pub fn compare(exchanges: &[Exchange], send: impl Fn(&Exchange) -> (u16, String)
             body: ids.translate(&recorded.body),
             ..recorded.clone()
         };
-        let (status, answer) = send(&request);
+        let answer = send(&request);
+        let status = answer.status;
         let expected = parse(&ids.translate(&recorded.answer));
-        let actual = parse(&answer);
-        if status != recorded.status || !same(&expected, &actual, &mut ids) {
+        let actual = parse(&answer.body);
+        if status != recorded.status || !is_same(&expected, &actual, &mut ids) {
             let Exchange {
                 method, path, body, ..
             } = &request;
@@ -104,10 +121,11 @@ fn is_id(text: &str) -> bool {
         .is_match(text)
 }
 
-/// The keys that count, sorted. In schemas, Kong adds two attributes when it first uses a definition.
-fn keys(map: &Map<String, Value>) -> Vec<&str> {
+/// The keys that are compared, sorted. In schemas, Kong adds `len_min` and `required` when it first
+/// uses a definition, so these can differ between runs.
+fn compared_keys(map: &Map<String, Value>) -> Vec<&str> {
     let is_element = map.contains_key("one_of") && !map.contains_key("default");
-    let counts = |key: &str| match key {
+    let is_compared = |key: &str| match key {
         "description" => false,
         "len_min" => map[key] != 1,
         "required" => !is_element,
@@ -116,60 +134,74 @@ fn keys(map: &Map<String, Value>) -> Vec<&str> {
     let mut keys: Vec<&str> = map
         .keys()
         .map(String::as_str)
-        .filter(|key| counts(key))
+        .filter(|key| is_compared(key))
         .collect();
     keys.sort_unstable();
     keys
 }
 
 /// Whether two answers say the same. Learns which ids stand for each other.
-fn same(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
+fn is_same(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     match (expected, actual) {
-        (Value::Object(old), Value::Object(new)) => {
-            let keys = keys(old);
-            keys == self::keys(new)
-                && keys.into_iter().all(|key| match key {
-                    "created_at" | "updated_at" => old[key].is_number() == new[key].is_number(),
-                    "data" | "flattened_errors" if old[key].is_array() => {
-                        same_members(&old[key], &new[key], ids)
-                    }
-                    // The YAML of a declarative configuration.
-                    "config" if old[key].is_string() => {
-                        let yaml = |text: &Value| {
-                            serde_norway::from_str(text.as_str().unwrap_or_default())
-                        };
-                        same(&yaml(&old[key]).unwrap(), &yaml(&new[key]).unwrap(), ids)
-                    }
-                    _ => same(&old[key], &new[key], ids),
-                })
+        (Value::Object(expected), Value::Object(actual)) => {
+            let keys = compared_keys(expected);
+            keys == compared_keys(actual)
+                && keys
+                    .into_iter()
+                    .all(|key| is_same_field(key, &expected[key], &actual[key], ids))
         }
-        (Value::Array(old), Value::Array(new)) => {
-            old.len() == new.len() && old.iter().zip(new).all(|(old, new)| same(old, new, ids))
+        (Value::Array(expected), Value::Array(actual)) => {
+            expected.len() == actual.len()
+                && expected
+                    .iter()
+                    .zip(actual)
+                    .all(|(expected, actual)| is_same(expected, actual, ids))
         }
-        (Value::String(old), Value::String(new)) if old != new && is_id(old) && is_id(new) => {
-            !ids.0.values().any(|known| known == old)
-                && ids.0.insert(old.clone(), new.clone()).is_none()
+        (Value::String(expected), Value::String(actual)) if is_id(expected) && is_id(actual) => {
+            expected == actual || ids.pair(expected, actual)
         }
-        (old, new) => old == new,
+        _ => expected == actual,
     }
 }
 
-/// Compares lists whose order follows from the ids.
-fn same_members(expected: &Value, actual: &Value, ids: &mut Ids) -> bool {
-    let (Value::Array(old), Value::Array(new)) = (expected, actual) else {
+fn is_same_field(key: &str, expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
+    match key {
+        "created_at" | "updated_at" => expected.is_number() == actual.is_number(),
+        "data" | "flattened_errors" if expected.is_array() => has_same_items(expected, actual, ids),
+        // The YAML of a declarative configuration.
+        "config" if expected.is_string() => {
+            is_same(&parse_yaml(expected), &parse_yaml(actual), ids)
+        }
+        _ => is_same(expected, actual, ids),
+    }
+}
+
+fn parse_yaml(text: &Value) -> Value {
+    serde_norway::from_str(text.as_str().unwrap_or_default()).unwrap()
+}
+
+/// Compares lists in any order, because their order follows from random ids.
+fn has_same_items(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
+    let (Value::Array(expected), Value::Array(actual)) = (expected, actual) else {
         return false;
     };
-    let mut left: Vec<&Value> = new.iter().collect();
-    old.len() == new.len()
-        && old.iter().all(|old| {
-            let found = left.iter().position(|new| {
-                let mut tried = ids.clone();
-                let fits = same(old, new, &mut tried);
-                if fits {
-                    *ids = tried;
-                }
-                fits
-            });
-            found.map(|at| left.remove(at)).is_some()
-        })
+    let mut unmatched: Vec<&Value> = actual.iter().collect();
+    expected.len() == actual.len()
+        && expected
+            .iter()
+            .all(|item| remove_match(item, &mut unmatched, ids))
+}
+
+/// Removes the first candidate that equals `expected`. Returns whether there was one.
+fn remove_match(expected: &Value, candidates: &mut Vec<&Value>, ids: &mut IdMap) -> bool {
+    for (index, candidate) in candidates.iter().enumerate() {
+        // A comparison that fails must not leave pairs of ids behind.
+        let mut trial_ids = ids.clone();
+        if is_same(expected, candidate, &mut trial_ids) {
+            *ids = trial_ids;
+            candidates.remove(index);
+            return true;
+        }
+    }
+    false
 }

@@ -1,4 +1,4 @@
-//! `GET /`, `/plugins/enabled`, `/status`.
+//! What a node reports about itself at `GET /` and `/status`.
 
 use serde_json::{Value, json};
 
@@ -8,16 +8,9 @@ use crate::node::Node;
 fn the_root_shows_identity_plugins_processes_and_configuration() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
-    assert_eq!(
-        node.post("/plugins", "{\"name\":\"golden\",\"enabled\":false}")
-            .status,
-        201
-    );
-    assert_eq!(
-        node.post("/plugins", "{\"name\":\"correlation-id\"}")
-            .status,
-        201
-    );
+    node.create("/plugins", r#"{"name":"golden","enabled":false}"#);
+    node.create("/plugins", r#"{"name":"correlation-id"}"#);
+
     let root = node.get("/").json();
     for (key, value) in [
         ("version", json!("3.9.1")),
@@ -44,6 +37,7 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
             "version"
         ]
     );
+
     let plugins = &root["plugins"];
     assert_eq!(
         plugins["enabled_in_cluster"],
@@ -51,7 +45,7 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
         "disabled rows count too"
     );
     let available = plugins["available_on_server"].as_object().unwrap();
-    assert_eq!(available.len(), 46);
+    assert_eq!(available.len(), 46, "the bundled plugins and golden");
     for (name, priority) in [
         ("pre-function", 1_000_000),
         ("post-function", -1000),
@@ -60,6 +54,7 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
     ] {
         assert_eq!(available[name]["priority"], priority, "{name}");
     }
+
     let conf = &root["configuration"];
     for (key, value) in [
         ("database", json!("postgres")),
@@ -81,24 +76,22 @@ fn the_root_shows_identity_plugins_processes_and_configuration() {
 
     // The id survives a reload, but not a restart.
     let id = root["node_id"].clone();
-    node.reload_through();
+    node.reload_and_wait();
     assert_eq!(node.get("/").json()["node_id"], id);
     assert_eq!(node.kong("restart -c <CONF>").code, 0);
-    node.until("the Admin API answers", || {
+    node.wait_until("the Admin API answers", || {
         node.get("/status").status == 200
     });
     assert_ne!(node.get("/").json()["node_id"], id);
 }
 
 #[test]
-fn status_tells_databases_from_configurations() {
+fn status_shows_the_database_or_else_the_configuration_hash() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());
     let status = node.get("/status").json();
-    assert_eq!(
-        (&status["database"], status.get("configuration_hash")),
-        (&json!({"reachable": true}), None)
-    );
+    assert_eq!(status["database"], json!({"reachable": true}));
+    assert_eq!(status.get("configuration_hash"), None);
     for key in [
         "connections_active",
         "connections_accepted",
@@ -107,6 +100,7 @@ fn status_tells_databases_from_configurations() {
     ] {
         assert!(status["server"][key].is_u64(), "{key}");
     }
+
     let dbless = Node::dbless();
     let status = dbless.get("/status").json();
     assert_eq!(status.get("database"), None::<&Value>);
@@ -117,18 +111,19 @@ fn status_tells_databases_from_configurations() {
 fn the_environment_configures_a_node_as_the_file_does() {
     let node = Node::dbless();
     assert_eq!(node.kong("quit -p <PREFIX>").code, 0);
-    node.unset("status_listen");
+    node.unset_conf("status_listen");
     let listen = format!("{}:9007", node.ip);
-    let ran = node.kong_env(
+    let output = node.kong_with_env(
         "start -c <CONF>",
         &[("KONG_STATUS_LISTEN", &listen), ("KONG_NO_SUCH_KEY", "x")],
     );
-    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(node.kong_env_line("status_listen"), Some(listen));
     assert_eq!(node.kong_env_line("no_such_key"), None);
-    node.until("the Status API answers there", || {
+    node.wait_until("the Status API answers there", || {
         node.http("GET", 9007, "/status/ready", None).status == 200
     });
+
     // Preparing again without that environment resets the setting to Kong's default.
     assert_eq!(node.kong("prepare -c <CONF> -p <PREFIX>").code, 0);
     assert!(

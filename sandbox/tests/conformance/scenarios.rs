@@ -1,70 +1,76 @@
-//! Lists for every recorded scenario the test that plays it, or the reason why none does.
+//! Lists, for each recording of a real Kong, the tests that cover it or the reason why none does.
 
 use std::collections::BTreeSet;
 
-use How::{Left, Played};
+use Coverage::{Tested, Untested};
 
 /// How a scenario is covered.
-enum How {
-    /// `file::test`.
-    Played(&'static [&'static str]),
-    /// With the reason.
-    Left(&'static str),
+enum Coverage {
+    /// The tests that cover it, as `module::test`.
+    Tested(&'static [&'static str]),
+    /// The reason why no test covers it.
+    Untested(&'static str),
 }
 
-const BROKEN: How = Played(&[
+// Tests that cover several recordings.
+const BROKEN: Coverage = Tested(&[
     "broken_plugins::a_reload_of_any_broken_plugin_is_refused_on_a_node_without_a_database",
     "broken_plugins::a_reload_of_any_broken_plugin_is_refused_on_a_database",
     "broken_plugins::restart_and_start_with_a_broken_plugin_leave_the_node_down",
     "transcripts::refused_starts_read_as_recorded",
 ]);
-const INIT_WORKER: How = Played(&["late_failures::a_throwing_init_worker_leaves_only_log_lines"]);
-const ACCESS: How = Played(&["late_failures::a_throwing_access_phase_answers_500_and_is_logged"]);
-const API: How = Played(&["late_failures::a_throwing_api_takes_the_whole_admin_api_down"]);
-const PREFLIGHT: How = Played(&[
+const INIT_WORKER: Coverage =
+    Tested(&["late_failures::a_throwing_init_worker_leaves_only_log_lines"]);
+const ACCESS: Coverage =
+    Tested(&["late_failures::a_throwing_access_phase_answers_500_and_is_logged"]);
+const API: Coverage = Tested(&["late_failures::a_throwing_api_takes_the_whole_admin_api_down"]);
+const PREFLIGHT: Coverage = Tested(&[
     "broken_plugins::config_parse_in_a_scratch_prefix_refuses_what_does_not_load",
     "preflight::a_scratch_boot_runs_beside_the_node",
 ]);
-const ADDED: How = Played(&["add_plugin::a_reload_enables_a_plugin_that_was_refused_before"]);
-const UPGRADED: How =
-    Played(&["add_plugin::new_code_comes_with_a_reload_and_not_with_a_new_worker"]);
-const DELETED: How = Played(&["add_plugin::deleted_files_are_missed_at_the_next_init_only"]);
-const KEY_REMOVED: How =
-    Played(&["prefix_writes::a_key_deleted_from_the_file_survives_a_reload_but_not_a_prepare"]);
-const ROOT: How = Played(&[
+const ADDED: Coverage = Tested(&["add_plugin::a_reload_enables_a_plugin_that_was_refused_before"]);
+const UPGRADED: Coverage =
+    Tested(&["add_plugin::new_code_comes_with_a_reload_and_not_with_a_new_worker"]);
+const DELETED: Coverage =
+    Tested(&["add_plugin::a_plugin_whose_files_are_deleted_runs_on_but_fails_the_next_reload"]);
+const KEY_REMOVED: Coverage =
+    Tested(&["prefix_writes::a_key_deleted_from_the_file_survives_a_reload_but_not_a_prepare"]);
+const ROOT: Coverage = Tested(&[
     "root::the_root_shows_identity_plugins_processes_and_configuration",
     "transcripts::the_root_has_every_recorded_field",
 ]);
-const SCENARIOS: &[(&str, How)] = &[
+
+/// The recordings by their file names.
+const SCENARIOS: &[(&str, Coverage)] = &[
     (
         "01-version.txt",
-        Played(&[
+        Tested(&[
             "version::version_prints_just_the_number",
             "version::unknown_commands_print_the_usage_to_stderr_and_exit_1",
         ]),
     ),
     (
         "02-start-stop-health.txt",
-        Played(&[
+        Tested(&[
             "lifecycle::a_node_starts_once_reports_health_and_quits",
-            "lifecycle::stop_is_fast_and_says_so",
+            "lifecycle::stop_cuts_an_open_request_off_but_quit_waits_for_it",
             "transcripts::kong_env_has_every_recorded_key",
         ]),
     ),
     (
         "03-start-failures-other.txt",
-        Played(&[
+        Tested(&[
             "lifecycle::bad_settings_are_refused_and_unknown_ones_are_not",
             "lifecycle::a_taken_port_is_tried_five_times",
         ]),
     ),
     (
         "03b-restart-without-c.txt",
-        Played(&["lifecycle::a_restart_without_a_file_comes_up_with_kongs_defaults"]),
+        Tested(&["lifecycle::a_restart_without_a_file_comes_up_with_kongs_defaults"]),
     ),
     (
         "03c-reload-failures-other.txt",
-        Played(&[
+        Tested(&[
             "readiness::settings_that_nginx_refuses_are_seen_by_the_command",
             "readiness::listeners_move_with_a_reload_unless_their_address_is_taken",
             "readiness::files_that_do_not_parse_are_refused_by_the_master",
@@ -84,7 +90,7 @@ const SCENARIOS: &[(&str, How)] = &[
     ("28-dbless-plugin-schema-no-config.txt", BROKEN),
     (
         "29-dbless-plugin-schema-name-mismatch.txt",
-        Played(&[
+        Tested(&[
             "broken_plugins::a_version_with_a_suffix_is_cleaned_and_a_foreign_name_in_the_schema_is_ignored",
         ]),
     ),
@@ -110,11 +116,11 @@ const SCENARIOS: &[(&str, How)] = &[
     ),
     (
         "38-preflight-config-parse-needs-a-scratch-prefix.txt",
-        Played(&["preflight::config_parse_reads_the_kong_env_of_a_prefix_that_has_one"]),
+        Tested(&["preflight::config_parse_reads_the_kong_env_of_a_prefix_that_has_one"]),
     ),
     (
         "39-dbless-which-commands-write-the-prefix.txt",
-        Played(&["prefix_writes::only_prepare_and_reload_rewrite_a_running_prefix"]),
+        Tested(&["prefix_writes::only_prepare_and_reload_rewrite_a_running_prefix"]),
     ),
     ("40-dbless-reload-add-good-plugin.txt", ADDED),
     ("40-pg-reload-add-good-plugin.txt", ADDED),
@@ -122,26 +128,22 @@ const SCENARIOS: &[(&str, How)] = &[
     ("41-pg-upgrade-in-place.txt", UPGRADED),
     (
         "42-dbless-upgrade-schema-change-with-entities.txt",
-        Played(&[
-            "schema_change::a_declarative_file_is_judged_by_the_new_schema_and_refused_as_a_whole",
-        ]),
+        Tested(&["schema_change::a_declarative_file_that_a_new_schema_rejects_fails_the_reload"]),
     ),
     (
         "42-pg-upgrade-schema-change-with-entities.txt",
-        Played(&[
-            "schema_change::a_database_shows_stored_entities_in_their_new_shape_and_judges_them_when_they_change",
-        ]),
+        Tested(&["schema_change::a_stored_entity_is_validated_by_a_new_schema_only_when_written"]),
     ),
     (
         "43-dbless-in-use-but-not-in-plugins.txt",
-        Played(&[
+        Tested(&[
             "in_use::a_plugin_in_a_declarative_file_cannot_be_dropped",
             "in_use::a_kept_configuration_that_uses_a_dropped_plugin_breaks_the_workers",
         ]),
     ),
     (
         "43-pg-in-use-but-not-in-plugins.txt",
-        Played(&["in_use::a_plugin_in_use_cannot_be_dropped_on_a_database"]),
+        Tested(&["in_use::a_plugin_in_use_cannot_be_dropped_on_a_database"]),
     ),
     (
         "44-dbless-reload-after-plugins-key-removed.txt",
@@ -152,11 +154,11 @@ const SCENARIOS: &[(&str, How)] = &[
     ("45-pg-files-of-loaded-plugin-deleted.txt", DELETED),
     (
         "46-pg-two-nodes-one-without-the-plugin.txt",
-        Played(&["two_nodes::a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all"]),
+        Tested(&["two_nodes::a_node_that_lacks_a_plugin_in_use_takes_no_plugin_change_at_all"]),
     ),
     (
         "47-dbless-sighup-symlink-perms-path.txt",
-        Played(&[
+        Tested(&[
             "prefix_writes::a_hup_loads_new_code_but_no_new_settings",
             "late_failures::files_that_only_root_can_read_load_in_the_master_and_fail_in_workers",
             "add_plugin::the_first_entry_of_the_path_wins_over_bundled_plugins_too",
@@ -164,11 +166,11 @@ const SCENARIOS: &[(&str, How)] = &[
     ),
     (
         "48-pg-remove-in-good-order.txt",
-        Played(&["removal::entities_first_then_the_list_then_the_files"]),
+        Tested(&["removal::removing_entities_then_the_name_then_the_files_keeps_kong_serving"]),
     ),
     (
         "50-pg-plugins-crud.txt",
-        Played(&[
+        Tested(&[
             "plugins_crud::an_entity_shows_every_field",
             "plugins_crud::patch_merges_the_configuration",
             "plugins_crud::put_replaces_or_creates_under_the_given_id",
@@ -178,21 +180,21 @@ const SCENARIOS: &[(&str, How)] = &[
     ),
     (
         "51-pg-schema-violations.txt",
-        Played(&[
+        Tested(&[
             "admin_errors::schema_violations_name_every_field",
             "transcripts::the_admin_api_answers_as_recorded",
         ]),
     ),
     (
         "52-pg-not-enabled-and-unknown.txt",
-        Played(&[
+        Tested(&[
             "admin_errors::plugins_that_are_not_enabled_are_unknown_to_every_verb",
             "transcripts::the_admin_api_answers_as_recorded",
         ]),
     ),
     (
         "53-pg-schemas-endpoints.txt",
-        Played(&[
+        Tested(&[
             "admin_errors::schemas_are_shown_with_defaults_and_without_functions",
             "transcripts::the_admin_api_answers_as_recorded",
         ]),
@@ -202,79 +204,79 @@ const SCENARIOS: &[(&str, How)] = &[
     ("54-pg-root-and-enabled.txt", ROOT),
     (
         "55-pg-plugins-pagination.txt",
-        Played(&["plugins_crud::lists_come_in_pages"]),
+        Tested(&["plugins_crud::lists_come_in_pages"]),
     ),
     (
         "56-debug-log-loading-plugin.txt",
-        Played(&["lifecycle::at_level_debug_the_log_names_every_plugin_as_it_is_loaded"]),
+        Tested(&["lifecycle::at_level_debug_the_log_names_every_plugin_as_it_is_loaded"]),
     ),
     (
         "57-cli-vv.txt",
-        Played(&[
+        Tested(&[
             "version::verbose_lines_have_their_level",
             "transcripts::the_debug_output_has_the_recorded_configuration",
         ]),
     ),
     (
         "58-pg-plugins-value-forms.txt",
-        Played(&["broken_plugins::names_in_the_list_are_used_verbatim"]),
+        Tested(&["broken_plugins::names_in_the_list_are_used_verbatim"]),
     ),
     (
         "60-pg-migrations-plugin.txt",
-        Played(&[
+        Tested(&[
             "migrations::a_node_keeps_its_configuration_until_new_migrations_have_run",
             "migrations::a_migration_with_a_teardown_waits_to_be_finished",
         ]),
     ),
     (
         "61-pg-start-run-migrations.txt",
-        Left(
+        Untested(
             "its subjects are `kong start --run-migrations`, which the agent never calls, and the lock that makes one of two \
              `kong migrations up` give way: the stand-in ignores the option and has no such lock",
         ),
     ),
     (
         "70-dbless-worker-drain-during-reload.txt",
-        Played(&["drain::a_long_request_keeps_its_worker_and_its_code"]),
+        Tested(&["drain::a_long_request_keeps_its_worker_and_its_code"]),
     ),
     (
         "71-dbless-concurrent-reloads.txt",
-        Played(&["drain::reloads_at_the_same_moment_all_succeed_and_coalesce"]),
+        Tested(&["drain::reloads_at_the_same_moment_all_succeed_and_coalesce"]),
     ),
     (
         "72-dbless-load-20-reloads.txt",
-        Played(&["drain::requests_do_not_fail_over_reloads"]),
+        Tested(&["drain::requests_do_not_fail_over_reloads"]),
     ),
     (
         "73-dbless-status-ready-during-lifecycle.txt",
-        Played(&["readiness::only_a_good_reload_brings_readiness_back"]),
+        Tested(&["readiness::only_a_good_reload_brings_readiness_back"]),
     ),
     (
         "74-dbless-after-a-failed-reload.txt",
-        Played(&["after_failure::without_a_database_a_posted_configuration_heals_readiness"]),
+        Tested(&["after_failure::without_a_database_a_posted_configuration_heals_readiness"]),
     ),
     (
         "74-pg-after-a-failed-reload.txt",
-        Played(&["after_failure::on_a_database_nothing_but_a_good_reload_heals_readiness"]),
+        Tested(&["after_failure::on_a_database_nothing_but_a_good_reload_heals_readiness"]),
     ),
     (
         "75-dbless-kong-drain.txt",
-        Played(&["drain::draining_is_announced_and_ended_by_a_reload"]),
+        Tested(&["drain::draining_is_announced_and_ended_by_a_reload"]),
     ),
     (
         "80-hybrid-plugin-missing-on-dp.txt",
-        Played(&[
-            "hybrid::a_data_plane_without_a_plugin_in_use_keeps_what_it_has",
+        Tested(&[
+            "hybrid::a_data_plane_that_lacks_a_configured_plugin_keeps_its_old_configuration",
             "in_use::a_kept_configuration_that_uses_a_dropped_plugin_breaks_the_workers",
         ]),
     ),
     (
         "91-preflight-verdicts.txt",
-        Played(&["lua_surroundings::top_level_statements_pass_and_fail_as_in_kong"]),
+        Tested(&["lua_surroundings::top_level_statements_pass_and_fail_as_in_kong"]),
     ),
 ];
 
-/// The sources next to this one, by their module's name.
+/// The source text of a test module.
 fn source(module: &str) -> String {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance");
     std::fs::read_to_string(directory.join(format!("{module}.rs"))).unwrap_or_default()
@@ -282,10 +284,10 @@ fn source(module: &str) -> String {
 
 #[test]
 fn every_scenario_has_a_test_or_a_reason() {
-    let mut left = Vec::new();
-    for (file, how) in SCENARIOS {
-        match how {
-            Played(tests) => {
+    let mut untested = Vec::new();
+    for (file, coverage) in SCENARIOS {
+        match coverage {
+            Tested(tests) => {
                 for test in *tests {
                     let (module, name) = test.split_once("::").unwrap();
                     assert!(
@@ -295,13 +297,17 @@ fn every_scenario_has_a_test_or_a_reason() {
                 }
                 println!("played  {file}: {}", tests.join(", "));
             }
-            Left(reason) => left.push((file, reason)),
+            Untested(reason) => untested.push((file, reason)),
         }
     }
-    for (file, reason) in &left {
+    for (file, reason) in &untested {
         println!("left    {file}: {reason}");
     }
-    println!("{} scenarios, {} of them left", SCENARIOS.len(), left.len());
+    println!(
+        "{} scenarios, {} of them left",
+        SCENARIOS.len(),
+        untested.len()
+    );
 }
 
 #[test]
@@ -320,13 +326,7 @@ fn every_recording_is_a_scenario() {
         .collect();
     assert_eq!(known.len(), SCENARIOS.len(), "a scenario is listed twice");
     let unknown: Vec<_> = recorded.difference(&known).collect();
-    let gone: Vec<_> = known.difference(&recorded).collect();
-    assert!(
-        unknown.is_empty(),
-        "not listed: {unknown:?}; not recorded: {gone:?}"
-    );
-    assert!(
-        gone.is_empty(),
-        "not listed: {unknown:?}; not recorded: {gone:?}"
-    );
+    let missing: Vec<_> = known.difference(&recorded).collect();
+    assert!(unknown.is_empty(), "not listed: {unknown:?}");
+    assert!(missing.is_empty(), "not recorded: {missing:?}");
 }

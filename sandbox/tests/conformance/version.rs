@@ -1,23 +1,22 @@
-//! `kong version`, and invalid command lines.
+//! The output of `kong version`, of unknown commands, and of `--v` and `--vv`.
 
 use crate::node::{Datastore, Node};
 
 #[test]
 fn version_prints_just_the_number() {
     let node = Node::new(&Datastore::Declarative(""));
-    let ran = node.kong("version");
-    assert_eq!(
-        (ran.code, ran.out.as_str(), ran.err.as_str()),
-        (0, "3.9.1\n", "")
-    );
+    let output = node.kong("version");
+    assert_eq!(output.code, 0);
+    assert_eq!(output.stdout, "3.9.1\n");
+    assert_eq!(output.stderr, "");
     let all = node.kong("version -a");
     assert_eq!(
-        all.out,
+        all.stdout,
         "Kong: 3.9.1\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117\n"
     );
     let verbose = node.kong("version --v");
     assert!(
-        verbose.out.ends_with(" [verbose] Kong: 3.9.1\n3.9.1\n"),
+        verbose.stdout.ends_with(" [verbose] Kong: 3.9.1\n3.9.1\n"),
         "{verbose:?}"
     );
 }
@@ -30,35 +29,46 @@ fn unknown_commands_print_the_usage_to_stderr_and_exit_1() {
         ("bogus", "No such command: bogus\n\nUsage: kong"),
         ("", "Usage: kong"),
     ] {
-        let ran = node.kong(line);
-        assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{line}");
-        assert!(ran.err.starts_with(start), "{line}: {}", ran.err);
+        let output = node.kong(line);
+        assert_eq!(output.code, 1, "{line}");
+        assert_eq!(output.stdout, "", "{line}");
         assert!(
-            ran.err.contains("\n prepare\n quit\n reload\n restart\n"),
+            output.stderr.starts_with(start),
+            "{line}: {}",
+            output.stderr
+        );
+        assert!(
+            output
+                .stderr
+                .contains("\n prepare\n quit\n reload\n restart\n"),
             "{}",
-            ran.err
+            output.stderr
         );
     }
+}
+
+/// Runs a command, checks that every line starts with a time, and returns the output without these.
+fn run_verbose(node: &Node, line: &str) -> String {
+    let timestamps = regex::Regex::new(r"(?m)^\d{4}/\d\d/\d\d \d\d:\d\d:\d\d ").unwrap();
+    let output = node.kong(line);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert_eq!(output.stderr, "", "{output:?}");
+    assert_eq!(
+        timestamps.find_iter(&output.stdout).count(),
+        output.stdout.lines().count(),
+        "{line}: {}",
+        output.stdout
+    );
+    timestamps.replace_all(&output.stdout, "").into_owned()
 }
 
 #[test]
 fn verbose_lines_have_their_level() {
     let node = Node::dbless();
-    let stamps = regex::Regex::new(r"(?m)^\d{4}/\d\d/\d\d \d\d:\d\d:\d\d ").unwrap();
-    let said = |line: &str| {
-        let ran = node.kong(line);
-        assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
-        assert_eq!(
-            stamps.find_iter(&ran.out).count(),
-            ran.out.lines().count(),
-            "{line}: {}",
-            ran.out
-        );
-        stamps.replace_all(&ran.out, "").into_owned()
-    };
     let versions = "[verbose] Kong: 3.9.1\n[debug] ngx_lua: 10026\n[debug] nginx: 1025003\n[debug] Lua: LuaJIT \
                     2.1-20231117\n";
-    let reload = said("reload -c <CONF> -p <PREFIX> --vv");
+
+    let reload = run_verbose(&node, "reload -c <CONF> -p <PREFIX> --vv");
     assert!(
         reload.starts_with(&format!(
             "{versions}[verbose] prefix in use: <PREFIX>\n[debug] "
@@ -70,18 +80,19 @@ fn verbose_lines_have_their_level() {
     assert!(reload.ends_with(end), "{reload}");
     for line in [
         "anonymous_reports = false",
-        "admin_ssl_cert_key = \"******\"",
-        "admin_gui_listen = {\"off\"}",
-        "plugins = {\"bundled\",\"golden\"}",
+        r#"admin_ssl_cert_key = "******""#,
+        r#"admin_gui_listen = {"off"}"#,
+        r#"plugins = {"bundled","golden"}"#,
         "cluster_data_plane_purge_delay = 1209600",
-        "nginx_worker_processes = \"2\"",
+        r#"nginx_worker_processes = "2""#,
     ] {
         assert!(
             reload.contains(&format!("[debug] {line}\n")),
             "{line}: {reload}"
         );
     }
-    let check = said("check <CONF> --vv");
+
+    let check = run_verbose(&node, "check <CONF> --vv");
     let start = format!(
         "{versions}[verbose] reading config file at <CONF>\n[debug] reading environment variables\n[verbose] prefix in use: \
          <PREFIX>\n"
@@ -91,5 +102,5 @@ fn verbose_lines_have_their_level() {
         check.ends_with("[info] configuration at <CONF> is valid\n"),
         "{check}"
     );
-    assert_eq!(said("check <CONF> --v").lines().count(), 4);
+    assert_eq!(run_verbose(&node, "check <CONF> --v").lines().count(), 4);
 }

@@ -1,11 +1,11 @@
 //! The stand-in's `kong` command line: runs a command, and reports its outcome with Kong's texts
 //! and exit codes. Only the commands of the simulated version exist.
 
-mod ancient;
 mod args;
 mod commands;
 mod config;
 mod hybrid;
+mod legacy;
 mod lifecycle;
 mod loading;
 mod migrations;
@@ -107,7 +107,7 @@ type Outcome = Result<(), CommandError>;
 /// Runs a command line without the program's name.
 pub fn main(words: Vec<String>) -> ExitCode {
     if version::is_before_0_9() {
-        return ancient::main(&words);
+        return legacy::main(&words);
     }
     let mut words = words.into_iter();
     let verb = words.next().unwrap_or_default();

@@ -6,9 +6,9 @@
 mod certificates;
 mod defaults;
 pub mod grammar;
+mod json;
 pub mod listen;
 mod roles;
-mod shown;
 pub mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@
 
 mod binds;
 mod cycle;
-mod fresh;
+mod draining;
 mod master;
 mod serve;
 pub mod signaller;

@@ -272,7 +272,7 @@ const SCENARIOS: &[(&str, Coverage)] = &[
     ),
     (
         "91-preflight-verdicts.txt",
-        Tested(&["lua_surroundings::top_level_statements_pass_and_fail_as_in_kong"]),
+        Tested(&["lua_environment::top_level_statements_pass_and_fail_as_in_kong"]),
     ),
 ];
 

@@ -5,7 +5,7 @@
 //! - [`act`] moves the node towards it: write kong.conf, prepare, reload, verify, or roll back.
 //! - [`begin_scan`] and [`continue_scan`] delete or re-create entities, if the node is the applier.
 
-use crate::laws::Invariant;
+use crate::invariants::Invariant;
 use crate::machine::{Activity, Machine, Scan, TaskReport};
 use crate::mask::{Mask, has, is_subset, lowest};
 use crate::plan::REQUIRED_CLEAN_SCANS;

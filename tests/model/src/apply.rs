@@ -5,7 +5,7 @@
 //! This file handles nodes and the start of an operation.
 
 mod progress;
-pub mod way;
+pub mod reroute;
 
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
 use crate::command::Command;
@@ -63,13 +63,13 @@ pub fn apply(setup: &Setup, cluster: &mut Cluster, command: &Command) -> ApplyRe
             from,
             is_rollback,
             steps,
-        } => way::reroute(setup, cluster, *operation, *from, *is_rollback, steps),
+        } => reroute::reroute(setup, cluster, *operation, *from, *is_rollback, steps),
         Command::Abort {
             operation,
             from,
             steps,
-        } => way::abort(setup, cluster, *operation, *from, steps),
-        Command::Finish { operation, phase } => way::finish(cluster, *operation, *phase),
+        } => reroute::abort(setup, cluster, *operation, *from, steps),
+        Command::Finish { operation, phase } => reroute::finish(cluster, *operation, *phase),
     }
 }
 

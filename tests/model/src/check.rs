@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model as _};
 
-use crate::laws::Invariant;
-use crate::moves::STUCK;
+use crate::events::STUCK;
+use crate::invariants::Invariant;
 use crate::setup::Setup;
 
 /// Threads of a run.

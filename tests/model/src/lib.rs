@@ -8,8 +8,8 @@
 //! | [`plan`] | Proposals of the leader, and of a deposed leader that believes it still leads |
 //! | [`machine`] | A node: its Kong, its files, its agent, and its messages in flight |
 //! | [`agent`] | The agent's smallest steps, between which it can be killed |
-//! | [`world`], [`moves`] | The complete state, and the events that can happen next |
-//! | [`laws`], [`check`] | The invariants, and a run of the checker |
+//! | [`world`], [`events`] | The complete state, and the events that can happen next |
+//! | [`invariants`], [`check`] | The invariants, and a run of the checker |
 //!
 //! The model follows the product but is smaller: one group, one plugin, one release, up to three nodes. It has no
 //! clock. Where the product waits for a time (a lease and its margin), the model tries both: the time has passed, or
@@ -26,10 +26,10 @@ pub mod cluster;
 pub mod command;
 pub mod configs;
 pub mod ephemeral;
-pub mod laws;
+pub mod events;
+pub mod invariants;
 pub mod machine;
 pub mod mask;
-pub mod moves;
 pub mod plan;
 pub mod runbook;
 pub mod scenario;

@@ -8,7 +8,7 @@ mod detach;
 
 pub use detach::REQUIRED_CLEAN_SCANS;
 
-use crate::apply::way::final_phase;
+use crate::apply::reroute::final_phase;
 use crate::cluster::{Cluster, Kind, Operation, Phase, Step, StepKind};
 use crate::command::Command;
 use crate::machine::Report;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::apply::apply;
 use crate::cluster::{Applier, Cluster};
 use crate::command::Command;
-use crate::laws::{self, History, Invariant};
+use crate::invariants::{self, History, Invariant};
 use crate::machine::{Machine, Report};
 use crate::mask::{Mask, NODES, has, nodes, nodes_where};
 use crate::plan::{Inventory, Round};
@@ -97,7 +97,7 @@ impl World {
             let spec = node_spec(setup, &self.cluster, node);
             self.machines[node].send(spec);
         }
-        laws::check_command(self, &before, command);
+        invariants::check_command(self, &before, command);
         *self.cluster != *before
     }
 

@@ -8,7 +8,7 @@ use kctl_shared::name::NodeId;
 use rand::RngExt as _;
 
 use super::agent::plugins_in_use;
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::requests::{PLUGINS, digest, plugin};
 use super::world::{MAX_NODES, MEMBERS, World};
 

@@ -21,7 +21,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
 use super::applier::LEASE_MARGIN_MS;
-use super::laws::{CheckResult, Snapshot, require};
+use super::invariants::{CheckResult, Snapshot, require};
 use super::pods::is_pod;
 use super::world::Node;
 

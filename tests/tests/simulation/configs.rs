@@ -26,7 +26,7 @@ use rand::RngExt as _;
 use super::agent::{Environment, Process};
 use super::applier::SCAN_EVERY_MS;
 use super::control::group;
-use super::laws::{CheckResult, require};
+use super::invariants::{CheckResult, require};
 use super::machine::Machine;
 use super::requests::{PLUGINS, plugin};
 use super::world::World;

@@ -18,7 +18,7 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
 
-use super::laws::Violation;
+use super::invariants::Violation;
 
 /// How long a former leader renews leases. It loses its majority before another member leads, and
 /// notices that within an election timeout.

@@ -2,7 +2,7 @@
 //! delays messages, kills processes and replaces leaders. One seed gives one run.
 //!
 //! A run, or *schedule*, has a phase of random events and faults ([`chaos`]), and then one in which
-//! the cluster must recover ([`calm`]). [`laws`] checks every event of both.
+//! the cluster must recover ([`recovery`]). [`invariants`] checks every event of both.
 //!
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets the number of seeds,
 //! and `KCTL_SIM_FROM=N` the first one.
@@ -11,12 +11,11 @@
 
 mod agent;
 mod applier;
-mod calm;
 mod chaos;
 mod churn;
 mod configs;
 mod control;
-mod laws;
+mod invariants;
 mod machine;
 mod maintenance;
 #[cfg(debug_assertions)]
@@ -24,6 +23,7 @@ mod mutants;
 mod network;
 mod node_lifecycle;
 mod pods;
+mod recovery;
 mod requests;
 mod traffic;
 mod users;
@@ -36,9 +36,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use invariants::Violation;
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase};
 use kctl_shared::codes::Code;
-use laws::Violation;
 use rand::RngExt as _;
 use world::{Tracing, World};
 

@@ -12,7 +12,7 @@ use rand::RngExt as _;
 
 use super::agent::{Agent, Process, plugins_in_use};
 use super::control::group;
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::machine::Machine;
 use super::pods::is_pod;
 use super::world::{Image, World};

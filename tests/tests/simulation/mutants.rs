@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kctl_shared::mutant::Mutant;
 
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::world::Tracing;
 use super::{env_number, on_all_processors, replay_command, run};
 

@@ -17,7 +17,7 @@ use kctl_shared::name::NodeId;
 
 use super::agent::AgentEvent;
 use super::control::group;
-use super::laws::{CheckResult, Snapshot, require};
+use super::invariants::{CheckResult, Snapshot, require};
 use super::machine::Machine;
 
 /// How an installation left the cluster.

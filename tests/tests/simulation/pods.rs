@@ -20,7 +20,7 @@ use rand::seq::IteratorRandom as _;
 
 use super::agent::{Agent, plugins_in_use};
 use super::control::group;
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::machine::Machine;
 use super::world::{MAX_NODES, Node, World};
 

@@ -15,9 +15,9 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::{TrafficReport, WATCH_MS, Watch};
 
-use super::calm::ROUND_MS;
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::machine::Workers;
+use super::recovery::ROUND_MS;
 use super::requests::{self, RequestOptions, digest, plugin};
 use super::world::World;
 

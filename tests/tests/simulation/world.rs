@@ -18,7 +18,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::agent::{Agent, AgentEvent, Environment};
 use super::configs::ConfigStore;
 use super::control::{Entry, Member, Proposal, SpecUpdate, StatusReport, group, stamp_commands};
-use super::laws::{Checker, Snapshot, Violation};
+use super::invariants::{Checker, Snapshot, Violation};
 use super::machine::{Machine, Workers};
 use super::network::{Envelope, Session, Stream, ToAgent};
 use super::pods::{Pods, is_pod};

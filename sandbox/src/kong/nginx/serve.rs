@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::binds::{BoundSocket, Server};
-use super::fresh::{DrainingListener, Peer};
+use super::draining::{DrainingListener, Peer};
 use super::tls::Transport;
 use crate::kong::node::Node;
 use crate::kong::{api, proxy};

@@ -4,7 +4,7 @@ use stateright::{Model, Property};
 
 use crate::cluster::{Kind, Phase};
 use crate::command::Command;
-use crate::laws::Invariant;
+use crate::invariants::Invariant;
 use crate::mask::NODES;
 use crate::setup::{Goal, Setup};
 use crate::world::World;
@@ -87,7 +87,7 @@ impl Model for Setup {
         if !step::apply_action(self, &mut next, action) || next == *world {
             return None;
         }
-        crate::laws::check_state(self, &mut next);
+        crate::invariants::check_state(self, &mut next);
         Some(next)
     }
 

@@ -6,7 +6,7 @@ use super::Action;
 use crate::agent::{self, SpecOutcome};
 use crate::cluster::{Kind, StepKind};
 use crate::command::Command;
-use crate::laws::{self, Invariant};
+use crate::invariants::{self, Invariant};
 use crate::machine::{Activity, Kong, MAX_SPECS_IN_FLIGHT};
 use crate::mask::{bit, has, is_subset};
 use crate::plan::Inventory;
@@ -55,7 +55,7 @@ pub(super) fn add_node_actions(world: &World, node: usize, actions: &mut Vec<Act
 pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> bool {
     match action {
         Action::Propose(command) => {
-            laws::check_verdicts(
+            invariants::check_verdicts(
                 &mut world.history,
                 &command,
                 &world.cluster,
@@ -70,7 +70,7 @@ pub(super) fn apply_action(setup: &Setup, world: &mut World, action: Action) -> 
                 Command::Abort { .. } => world.budget.aborts -= 1,
                 Command::Start { .. } => {}
                 _ => {
-                    laws::check_verdicts(
+                    invariants::check_verdicts(
                         &mut world.history,
                         &command,
                         &world.cluster,
@@ -149,7 +149,7 @@ fn commit_stale(setup: &Setup, world: &mut World, command: &Command) -> bool {
     let Some(deposed) = world.deposed.clone() else {
         return false;
     };
-    laws::check_verdicts(
+    invariants::check_verdicts(
         &mut world.history,
         command,
         &deposed.cluster,
@@ -169,7 +169,7 @@ fn step_agent(setup: &Setup, world: &mut World, node: usize) -> bool {
     let Some(effect) = agent::act(setup, &mut world.machines[node], in_use) else {
         return false;
     };
-    laws::check_agent_step(setup, world, node, effect, was_proven);
+    invariants::check_agent_step(setup, world, node, effect, was_proven);
 
     let machine = &mut world.machines[node];
     if world.budget.crashes == 0
@@ -243,7 +243,7 @@ fn apply_environment_action(setup: &Setup, world: &mut World, action: Action) ->
             let id = FIRST_NEW_ENTITY + usize::from(world.budget.recreations);
             world.entities |= bit(id);
             if let Some((_, operation)) = world.cluster.running_operation() {
-                world.history.recreated |= laws::has_detached_once(operation);
+                world.history.recreated |= invariants::has_detached_once(operation);
             }
         }
         _ => return false,

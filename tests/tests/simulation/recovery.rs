@@ -12,7 +12,7 @@ use rand::RngExt as _;
 
 use super::agent::plugins_in_use;
 use super::control::group;
-use super::laws::Violation;
+use super::invariants::Violation;
 use super::world::World;
 
 /// More rounds than any recovery needs: pauses, retries, leases and grace periods are all below 40 s.

@@ -85,7 +85,9 @@ impl Member {
         create_dir(&home)?;
 
         let mut http = ports.next_url("https");
-        if let (1, Some(port)) = (id, request.port) {
+        if id == 1
+            && let Some(port) = request.port
+        {
             http = format!("https://127.0.0.1:{port}");
         }
         Ok(Self {

@@ -151,7 +151,10 @@ fn keepers(plan: &Plan) -> Vec<PathBuf> {
 
 /// Creates the tables in the new database of a real Kong.
 async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
-    let (Some(_), Some(node)) = (&plan.database, plan.nodes.first()) else {
+    if plan.database.is_none() {
+        return Ok(());
+    }
+    let Some(node) = plan.nodes.first() else {
         return Ok(());
     };
     run_kong(node, &["migrations", "bootstrap"], &plan.dir).await

@@ -42,16 +42,20 @@ Options:
  --v              verbose
  --vv             debug";
 
-/// The usage text of the simulated version.
-fn usage() -> String {
-    let is_later_command = |line: &str| match line {
+/// Whether a line of [`USAGE`] names a command that the simulated version does not have yet.
+fn is_later_command(line: &str) -> bool {
+    match line {
         " drain" => !version::since(3, 9, 0),
         " vault" => !version::since(2, 8, 0),
         " hybrid" => !version::since(2, 0, 0),
         " config" => !version::since(1, 1, 0),
         " prepare" => !version::since(0, 11, 0),
         _ => false,
-    };
+    }
+}
+
+/// The usage text of the simulated version.
+fn usage() -> String {
     USAGE
         .lines()
         .filter(|line| !is_later_command(line))

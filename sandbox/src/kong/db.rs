@@ -151,8 +151,9 @@ impl Store {
         }
     }
 
-    /// Whether other nodes may share this store.
-    pub fn is_shared(&self) -> bool {
+    /// Whether the store stands for Postgres, which other nodes may share. Otherwise it is the private
+    /// store of a node without a database.
+    pub fn is_database(&self) -> bool {
         self.shared
     }
 

@@ -111,7 +111,7 @@ impl Node {
         if let Some(message) =
             data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
         {
-            let error = if self.store().is_shared() {
+            let error = if self.store().is_database() {
                 format!("failed to build the plugins iterator: {message}")
             } else {
                 format!(
@@ -120,7 +120,7 @@ impl Node {
             };
             return self.fail_init("966", error);
         }
-        if !self.store().is_shared() {
+        if !self.store().is_database() {
             self.shared.count_router_build();
             self.shared.count_iterator_build();
         }
@@ -244,7 +244,7 @@ impl Node {
                 data.hash = new.hash;
                 Ok(())
             })?;
-        self.shared.bump_config();
+        self.shared.notify_config_change();
         self.adopt(&self.store().read()?);
         Ok(())
     }
@@ -260,7 +260,7 @@ impl Node {
 
     /// Catches up with a declarative configuration that another worker of the node took in.
     pub fn adopt_if_due(&self) {
-        if !self.store().is_shared()
+        if !self.store().is_database()
             && self.local_writes.get() != self.shared.config_version()
             && let Ok(data) = self.store().read()
         {
@@ -274,7 +274,7 @@ impl Node {
             return Err("draining".to_owned());
         }
         let (routers, iterators) = self.shared.builds();
-        if self.store().is_shared() {
+        if self.store().is_database() {
             if !self.store().is_reachable() {
                 return Err("failed to connect to database".to_owned());
             }

@@ -107,7 +107,7 @@ impl SharedMemory {
     }
 
     /// Tells all workers that entities were written through this node.
-    pub fn bump_config(self) {
+    pub fn notify_config_change(self) {
         self.add(CONFIG_VERSION, 1);
     }
 

@@ -45,7 +45,7 @@ enum Next {
 impl Round<'_> {
     /// Returns at most one command.
     pub fn plan(&self) -> Option<Command> {
-        if let Some(node) = nodes(self.cluster.registered()).find(|n| self.has_left(*n)) {
+        if let Some(node) = nodes(self.cluster.registered()).find(|node| self.has_left(*node)) {
             return Some(Command::Forget { node });
         }
         let (id, operation) = self.cluster.running_operation()?;

@@ -111,7 +111,7 @@ fn is_past_unload_barrier(operation: &Operation) -> bool {
 
 /// The node's work on entities, if it is the applier and the current step needs any.
 fn entity_task(operation: &Operation, node: usize) -> Option<Task> {
-    let applier = operation.applier.filter(|a| a.node == node)?;
+    let applier = operation.applier.filter(|applier| applier.node == node)?;
     let step = operation.current_step()?;
     let recreates = step.kind == StepKind::Reattach;
     let is_running = step.phase == StepPhase::Running;

@@ -193,9 +193,9 @@ impl World {
     fn may_lease(&self, setup: &Setup, node: usize, report: &Report) -> bool {
         let machine = &self.machines[node];
         let task = machine.disk.spec.task;
-        let is_current_applier = self
-            .applier()
-            .is_some_and(|a| a.node == node && task.is_none_or(|t| t.grant == a.grant));
+        let is_current_applier = self.applier().is_some_and(|applier| {
+            applier.node == node && task.is_none_or(|t| t.grant == applier.grant)
+        });
         report.boot == machine.boot
             && (is_current_applier || setup.has_mutant(Mutant::LeaseOfTheStream))
     }

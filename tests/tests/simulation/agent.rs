@@ -6,6 +6,8 @@
 //! In one step, the agent either continues a change of Kong (write kong.conf, prepare, reload,
 //! verify), or takes new specs, observes its node, updates its status and executes one action.
 
+mod change;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 
@@ -24,6 +26,7 @@ use rand::rngs::SmallRng;
 use super::applier::Scan;
 use super::configs::{ConfigStore, ConfigWork, Write};
 use super::machine::{Machine, Workers};
+use change::{Change, ChangeStep};
 
 /// While faults happen: the chance that an action fails.
 const FAILURE_CHANCE: f64 = 0.1;
@@ -115,29 +118,6 @@ pub struct Process {
     /// What was observed for the last status, and whether anything else in the status has changed since.
     last_observation: Option<NodeObservation>,
     is_status_stale: bool,
-}
-
-/// The next step of a change of Kong.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum ChangeStep {
-    Write,
-    Prepare,
-    Reload,
-    Prove,
-    RollbackWrite,
-    RollbackPrepare,
-    RollbackReload,
-}
-
-/// A change of Kong that has begun.
-#[derive(Debug)]
-struct Change {
-    /// Empty if no plugin was requested and the agent restores the former state.
-    plugins: BTreeMap<PluginName, Grant>,
-    wanted: WantedPlugins,
-    next_step: ChangeStep,
-    /// An injected fault: the verification will fail.
-    should_fail: bool,
 }
 
 impl Agent {
@@ -322,6 +302,7 @@ impl Process {
         }
     }
 
+    /// Carries out an action of `reconcile`. One that reloads Kong only begins here.
     fn execute(
         &mut self,
         action: Action,
@@ -451,143 +432,5 @@ impl Process {
             .find(|dir| machine.links_exactly(dir, wanted))
             .cloned();
         existing.or_else(|| machine.create_link_dir(self.reserve_link_dir_number(), wanted))
-    }
-
-    /// The configuration to roll back to: the verified plugins, and no others of kctl.
-    fn rollback_target(&self) -> WantedPlugins {
-        let mut former_plugins = self.ledger.proven.clone();
-        let unproven = self
-            .ledger
-            .managed
-            .iter()
-            .filter(|n| !former_plugins.listed.contains_key(*n))
-            .cloned();
-        former_plugins.unlisted = unproven.collect();
-        former_plugins
-    }
-
-    /// Follows the steps of the gateway: write, prepare, reload, verify. If the verification fails, it rolls back.
-    /// Takes one step, and returns the change unless it has ended.
-    fn continue_change(
-        &mut self,
-        mut change: Change,
-        machine: &mut Machine,
-        env: &mut Environment<'_>,
-    ) -> Option<Change> {
-        let used = plugins_in_use(env.entities);
-        let former_plugins = self.rollback_target();
-        change.next_step = match change.next_step {
-            ChangeStep::Write => {
-                if machine.matches(&change.wanted) {
-                    self.record_proof(change);
-                    return None;
-                }
-                if !machine.is_up {
-                    self.retry_later(&change, Code::KONG_DOWN, env.now);
-                    return None;
-                }
-                let mut next = machine.conf.clone();
-                next.edit(&change.wanted);
-                if machine.has_admin_api && !used.is_subset(&next.listed) {
-                    self.retry_later(&change, Code::IN_USE_NOT_ENABLED, env.now);
-                    return None;
-                }
-                machine.conf = next;
-                ChangeStep::Prepare
-            }
-            ChangeStep::Prepare => {
-                machine.prepared = machine.conf.clone();
-                ChangeStep::Reload
-            }
-            ChangeStep::Reload if machine.matches(&change.wanted) => ChangeStep::Prove,
-            ChangeStep::Reload if !machine.is_up => {
-                // No reload was sent, so restoring the files is enough.
-                machine.conf.edit(&former_plugins);
-                machine.prepared = machine.conf.clone();
-                self.retry_later(&change, Code::KONG_DOWN, env.now);
-                return None;
-            }
-            ChangeStep::Reload => {
-                self.reload(machine, &used, env);
-                ChangeStep::Prove
-            }
-            ChangeStep::Prove if machine.matches(&change.wanted) && !change.should_fail => {
-                self.record_proof(change);
-                return None;
-            }
-            ChangeStep::Prove => ChangeStep::RollbackWrite,
-            ChangeStep::RollbackWrite => {
-                if machine.matches(&former_plugins) {
-                    env.events.push(AgentEvent::RolledBack);
-                    return self.finish_rollback(&change);
-                }
-                machine.conf.edit(&former_plugins);
-                ChangeStep::RollbackPrepare
-            }
-            ChangeStep::RollbackPrepare => {
-                machine.prepared = machine.conf.clone();
-                ChangeStep::RollbackReload
-            }
-            ChangeStep::RollbackReload => {
-                let refused = machine.has_admin_api && !used.is_subset(&machine.prepared.listed);
-                if !refused && machine.is_up {
-                    self.reload(machine, &used, env);
-                }
-                if machine.matches(&former_plugins) {
-                    env.events.push(AgentEvent::RolledBack);
-                    return self.finish_rollback(&change);
-                }
-                self.ledger.rollback_due = !self.ledger.next_start.is_awaited();
-                self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
-                return None;
-            }
-        };
-        Some(change)
-    }
-
-    fn reload(
-        &mut self,
-        machine: &mut Machine,
-        used: &BTreeSet<PluginName>,
-        env: &mut Environment<'_>,
-    ) {
-        let before = machine.loaded.clone();
-        if machine.reload(used) {
-            env.events.push(AgentEvent::Reloaded(Reload {
-                before,
-                after: machine.loaded.clone(),
-                proven: self.ledger.proven.clone(),
-                spec: self.ledger.spec.clone().map(Box::new),
-            }));
-        }
-    }
-
-    fn finish_rollback(&mut self, change: &Change) -> Option<Change> {
-        self.ledger.rollback_due = false;
-        self.give_up(&change.plugins, Code::parse("RELOAD_UNPROVEN"));
-        None
-    }
-
-    fn record_proof(&mut self, change: Change) {
-        self.ledger.proven = change.wanted;
-        self.ledger.next_start.confirm();
-        for (plugin, grant) in &change.plugins {
-            self.ledger.attempts.succeed(plugin, *grant);
-        }
-    }
-
-    fn retry_later(&mut self, change: &Change, code: Code, now: Timestamp) {
-        let failure = Failure::new(code, "made up");
-        for (plugin, grant) in &change.plugins {
-            self.ledger
-                .attempts
-                .wait(plugin, *grant, failure.clone(), now);
-        }
-    }
-
-    fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, code: Code) {
-        self.ledger
-            .attempts
-            .give_up(plugins, &Failure::new(code, "made up"));
     }
 }

@@ -105,7 +105,9 @@ impl Snapshot<'_> {
             .iter()
             .rev()
             .filter_map(|id| self.cluster.operations.get(id));
-        ended.into_iter().find(|o| &o.plugin == plugin)
+        ended
+            .into_iter()
+            .find(|operation| &operation.plugin == plugin)
     }
 
     fn known_machines(&self) -> impl Iterator<Item = (&NodeId, &Machine)> {

@@ -59,7 +59,8 @@ impl World {
             }
             8 if self.can_spare(&id) && !is_pod(&id) => self.lose_machine(&id),
             9 => {
-                if !self.attest_lost_machine(member) {
+                let has_attested = self.attest_lost_machine(member);
+                if !has_attested {
                     self.attest_by_mistake(member);
                 }
             }

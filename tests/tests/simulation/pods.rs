@@ -108,7 +108,7 @@ impl Node {
             .agent
             .process
             .iter()
-            .flat_map(|p| p.ledger.spec.iter().chain(&p.inbox));
+            .flat_map(|process| process.ledger.spec.iter().chain(&process.inbox));
         let to_be_fetched = specs
             .flat_map(|spec| &spec.plugins)
             .filter(|(_, plugin)| !plugin.staged.is_empty());
@@ -189,6 +189,7 @@ impl World {
             random_choice
         };
 
+        // The width of each range is the weight of its event.
         match (self.rng.random_range(0..20), pod) {
             (0..5, _) if has_room => self.join(),
             (5..8, _) if has_room => self.restart_container(),
@@ -201,8 +202,9 @@ impl World {
             (13..17, Some(id)) => self.cut_off_pod(id),
             (17 | 18, Some(id)) => self.replace_pod(id),
             (19, Some(_)) => {
-                pods.iter()
-                    .for_each(|id| self.end_pod(id, "pod stopped", Some(Departure::Stopped)));
+                for id in &pods {
+                    self.end_pod(id, "pod stopped", Some(Departure::Stopped));
+                }
                 if self.nodes.is_empty() {
                     self.count("scaled to zero");
                 }
@@ -227,6 +229,7 @@ impl World {
         }
     }
 
+    /// Starts a new pod. Some get a copy of another node's disk, and so have its plugins.
     fn start_pod(&mut self, id: NodeId, has_admin_api: bool) {
         let nonce = nonce::ephemeral(&group(), self.next_serial());
         let mut ledger = LedgerState::default();

@@ -130,7 +130,14 @@ impl World {
         let live: Vec<_> = self
             .cluster
             .live_operations()
-            .map(|o| (o.id.clone(), o.kind, o.phase, o.cursor))
+            .map(|operation| {
+                (
+                    operation.id.clone(),
+                    operation.kind,
+                    operation.phase,
+                    operation.cursor,
+                )
+            })
             .collect();
         let mismatches: Vec<_> = self
             .nodes
@@ -284,7 +291,11 @@ impl World {
         };
         self.commit(0)?;
         self.converge()?;
-        let phase = self.cluster.operations.get(&id).map(|o| o.phase);
+        let phase = self
+            .cluster
+            .operations
+            .get(&id)
+            .map(|operation| operation.phase);
         if phase == Some(Phase::Succeeded) {
             return Ok(());
         }
@@ -292,7 +303,10 @@ impl World {
             "serves",
             format!(
                 "{id} ended as {phase:?}: {:?}",
-                self.cluster.operations.get(&id).map(|o| &o.error)
+                self.cluster
+                    .operations
+                    .get(&id)
+                    .map(|operation| &operation.error)
             ),
         ))
     }

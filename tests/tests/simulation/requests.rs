@@ -173,7 +173,7 @@ pub fn into_batch(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) ->
 pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
     let operation = state
         .live_operations()
-        .find(|o| o.kind == OperationKind::Remove || o.batch.is_some())?;
+        .find(|operation| operation.kind == OperationKind::Remove || operation.batch.is_some())?;
     let from = operation.cursor;
     let steps = runbook::abort(state, operation);
     Some(Command::Intervene {

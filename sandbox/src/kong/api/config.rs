@@ -16,7 +16,7 @@ use crate::kong::{encoding, version};
 
 /// Shows or replaces the configuration.
 pub fn handle(node: &Rc<Node>, request: &Incoming) -> Answer {
-    if node.store().is_shared() {
+    if node.store().is_database() {
         return Err(ApiError::plain(
             400,
             "this endpoint is only available when Kong is configured to not use a database",

@@ -60,44 +60,49 @@ struct Target<'a> {
 
 /// Serves a path; `None` when it names no collection of Kong's.
 pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
-    let (first_kind, field) = available_kind(node, segments.first()?)?;
-    let target = |kind, parent, path| Target {
+    let (collection, rest) = segments.split_first()?;
+    let (kind, parent_field) = available_kind(node, collection)?;
+    let target = Target {
         node,
         request,
         kind,
-        parent,
-        path,
+        parent: None,
+        path: format!("/{collection}"),
     };
-    Some(match segments {
-        [_] => target(first_kind, None, format!("/{}", segments[0])).serve_collection(),
-        [_, key] => target(first_kind, None, String::new()).serve_entity(key),
-        [_, key, field @ ("service" | "route" | "consumer")] => {
-            serve_foreign_key(node, request, first_kind, key, field)
+    Some(match rest {
+        [] => target.serve_collection(),
+        [key] => target.serve_entity(key),
+        [key, field @ ("service" | "route" | "consumer")] => {
+            serve_foreign_key(node, request, kind, key, field)
         }
-        [_, key, child] | [_, key, child, _] => {
-            let (kind, _) = available_kind(node, child)?;
-            if !can_nest(first_kind, kind) {
+        [key, child] | [key, child, _] => {
+            let (child_kind, _) = available_kind(node, child)?;
+            if !can_nest(kind, child_kind) {
                 return None;
             }
-            let parent = match read(node) {
-                Ok(data) => data
-                    .find(first_kind, key)
-                    .and_then(|parent| parent["id"].as_str())
-                    .map(str::to_owned),
-                Err(error) => return Some(Err(error)),
-            };
-            let Some(parent) = parent else {
-                return Some(Err(ApiError::not_found()));
-            };
-            let path = format!("/{}/{key}/{child}", segments[0]);
-            let target = target(kind, Some((field, parent)), path);
-            match segments.get(3) {
-                Some(key) => target.serve_entity(key),
-                None => target.serve_collection(),
-            }
+            find_id(node, kind, key).and_then(|parent_id| {
+                let children = Target {
+                    kind: child_kind,
+                    parent: Some((parent_field, parent_id)),
+                    path: format!("/{collection}/{key}/{child}"),
+                    ..target
+                };
+                match rest.get(2) {
+                    Some(child_key) => children.serve_entity(child_key),
+                    None => children.serve_collection(),
+                }
+            })
         }
         _ => return None,
     })
+}
+
+fn find_id(node: &Node, kind: &str, key: &str) -> Result<String, ApiError> {
+    let data = read(node)?;
+    let id = data
+        .find(kind, key)
+        .and_then(|entity| entity["id"].as_str());
+    id.map(str::to_owned).ok_or_else(ApiError::not_found)
 }
 
 /// Reads the paging parameters from the request's query.
@@ -195,7 +200,7 @@ impl Target<'_> {
 
     fn list(&self) -> Answer {
         let query = PageQuery {
-            is_dbless: !self.node.store().is_shared(),
+            is_dbless: !self.node.store().is_database(),
             ..page_query(self.request)
         };
         let args = body::parse_form(self.request.parts.uri.query().unwrap_or_default());
@@ -263,19 +268,22 @@ impl Target<'_> {
         Ok((201, self.present(entity)?))
     }
 
+    /// `PATCH`: merges the body into an existing entity.
     fn update(&self, key: &str) -> Answer {
         let patch = self.decode_body()?;
         let entity = self.commit(|data| {
             let Some(stored) = self.find_in_scope(data, key) else {
-                // Kong looks for a plugin before it changes it, unless the request names the plugin.
+                // Where Kong looks the entity up first, it answers a plain 404. It does so below a
+                // parent, and for a plugin unless the body names that plugin.
                 let is_looked_up = self.parent.is_some()
-                    || self.kind == "plugins" && patch.value["name"].is_null();
+                    || (self.kind == "plugins" && patch.value["name"].is_null());
                 return Err(if is_looked_up {
                     ApiError::not_found()
                 } else {
                     self.missing(key)
                 });
             };
+
             let input = EntityInput {
                 value: &patch.value,
                 is_text: patch.is_text,
@@ -287,6 +295,8 @@ impl Target<'_> {
                 .update(self.kind, stored, &input)
                 .map_err(to_api_error)?;
             self.ensure_writable("update", key)?;
+
+            // A patch cannot change the id.
             if input.by_name {
                 merged["id"] = stored["id"].clone();
             } else if merged["id"] != stored["id"] {
@@ -310,6 +320,7 @@ impl Target<'_> {
         ApiError::missing(self.name_field_for(key), key)
     }
 
+    /// `PUT`: replaces the entity with this key, or creates it.
     fn upsert(&self, key: &str) -> Answer {
         let mut fields = self.decode_body()?;
         let entity = self.commit(|data| {
@@ -323,6 +334,7 @@ impl Target<'_> {
             if let Some(stored) = stored {
                 fields.value["id"] = stored["id"].clone();
             }
+
             let input = EntityInput {
                 value: &fields.value,
                 is_text: fields.is_text,
@@ -334,6 +346,8 @@ impl Target<'_> {
                 .upsert(self.kind, &input)
                 .map_err(to_api_error)?;
             self.ensure_writable("create or update", key)?;
+
+            // A new name must not come with the id of another entity.
             if input.by_name && !exists && data.has(self.kind, &entity["id"]) {
                 return Err(ApiError::duplicate_key(
                     name_field(self.kind).unwrap_or("id"),
@@ -368,7 +382,7 @@ impl Target<'_> {
         change: impl FnOnce(&mut Data) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
         let result = self.node.store().write(change)?;
-        self.node.shared.bump_config();
+        self.node.shared.notify_config_change();
         Ok(result)
     }
 }

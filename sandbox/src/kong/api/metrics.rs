@@ -27,7 +27,7 @@ pub fn answer(node: &Node) -> Option<Response> {
 fn render(node: &Node) -> String {
     let mut text = String::new();
 
-    let is_reachable = !node.store().is_shared() || node.store().is_reachable();
+    let is_reachable = !node.store().is_database() || node.store().is_reachable();
     let help = "Datastore reachable from Kong, 0 is unreachable";
     write_header(&mut text, "datastore_reachable", help, "gauge");
     let _ = writeln!(text, "kong_datastore_reachable {}", u64::from(is_reachable));

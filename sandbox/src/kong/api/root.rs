@@ -154,7 +154,7 @@ pub fn status(node: &Rc<Node>) -> Value {
             "connections_reading": 0,
         },
     });
-    if node.store().is_shared() {
+    if node.store().is_database() {
         answer["database"] = json!({"reachable": node.store().is_reachable()});
     } else {
         let hash = node

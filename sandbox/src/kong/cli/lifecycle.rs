@@ -42,7 +42,7 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
     commands::create_prefix(conf, output)?;
     prefix::prepare(conf, args.template.as_deref())?;
     let store = Store::new(conf);
-    if store.is_shared() && !store.is_reachable() {
+    if store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
     enterprise::check_licence(conf)?;

@@ -18,10 +18,10 @@ const EXIT_NEW: u8 = 5;
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
     let store = Store::new(&conf);
-    if store.is_shared() && !store.is_reachable() {
+    if store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
-    let state = if store.is_shared() {
+    let state = if store.is_database() {
         State::of(&conf, &store)?
     } else {
         State::default()

@@ -43,7 +43,7 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     });
     prefix::prepare(&conf, args.template.as_deref())?;
     let store = Store::new(&conf);
-    if version::since(3, 0, 0) && store.is_shared() && !store.is_reachable() {
+    if version::since(3, 0, 0) && store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
 

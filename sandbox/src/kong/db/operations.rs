@@ -304,22 +304,23 @@ fn encode_offset(kind: &str, last_id: &str, is_dbless: bool) -> String {
 
 /// Returns the id that [`encode_offset`] has put into an offset.
 fn decode_offset(text: &str, is_dbless: bool) -> Result<String, ApiError> {
-    let decode = || {
-        let bytes = encoding::base64_decode(text)?;
-        if is_dbless {
-            let key = String::from_utf8(bytes).ok()?;
-            return key
-                .rsplit('|')
-                .next()
-                .map(|id| id.trim_end_matches('\0').to_owned());
-        }
-        serde_json::from_slice::<Vec<String>>(&bytes)
-            .ok()?
-            .into_iter()
-            .next()
-    };
-    decode().ok_or_else(|| {
+    id_in_offset(text, is_dbless).ok_or_else(|| {
         let message = format!("'{text}' is not a valid offset: bad base64 encoding");
         ApiError::coded(400, 7, "invalid offset", message)
     })
+}
+
+fn id_in_offset(text: &str, is_dbless: bool) -> Option<String> {
+    let bytes = encoding::base64_decode(text)?;
+    if is_dbless {
+        let key = String::from_utf8(bytes).ok()?;
+        return key
+            .rsplit('|')
+            .next()
+            .map(|id| id.trim_end_matches('\0').to_owned());
+    }
+    serde_json::from_slice::<Vec<String>>(&bytes)
+        .ok()?
+        .into_iter()
+        .next()
 }

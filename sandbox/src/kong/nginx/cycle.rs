@@ -116,7 +116,7 @@ impl Cycle {
                 .map_err(|error| CycleError::Lua(error.to_string()))?;
         }
         // Without a database, each worker counts its own builds.
-        if host.store.is_shared() {
+        if host.store.is_database() {
             shared.count_router_build();
             shared.count_iterator_build();
         }

@@ -19,7 +19,7 @@ const MAX_INTERVAL_SECS: f64 = 86_400.0;
 
 /// Starts the timers. They run until the worker ends.
 pub fn start(node: &Rc<Node>) {
-    if node.store().is_shared() {
+    if node.store().is_database() {
         start_polling_database(node);
         let interval = configured_interval(node, "worker_state_update_frequency");
         repeat(node, interval, Node::rebuild_if_due);

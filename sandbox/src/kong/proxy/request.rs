@@ -163,28 +163,29 @@ impl LuaRequest {
 
     /// Copies the status and headers of a response into the table, for the later phases.
     pub fn store_response(&self, response: &Response) {
-        let fill = || -> mlua::Result<()> {
-            self.table.set("status", response.status().as_u16())?;
-            self.table
-                .set("upstream_status", response.status().as_u16())?;
-            let headers: Table = self.table.get("resp_headers")?;
-            for name in response.headers().keys() {
-                let values: Vec<String> = response
-                    .headers()
-                    .get_all(name)
-                    .iter()
-                    .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-                    .collect();
-                let entry = self.lua.create_table()?;
-                entry.set("name", name.as_str())?;
-                entry.set("values", values)?;
-                headers.set(name.as_str(), entry)?;
-            }
-            Ok(())
-        };
-        if let Err(error) = fill() {
+        if let Err(error) = self.try_store_response(response) {
             crate::kong::log::write("error", &format!("[kong] init.lua:1641 {error}"));
         }
+    }
+
+    fn try_store_response(&self, response: &Response) -> mlua::Result<()> {
+        self.table.set("status", response.status().as_u16())?;
+        self.table
+            .set("upstream_status", response.status().as_u16())?;
+        let headers: Table = self.table.get("resp_headers")?;
+        for name in response.headers().keys() {
+            let values: Vec<String> = response
+                .headers()
+                .get_all(name)
+                .iter()
+                .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+                .collect();
+            let entry = self.lua.create_table()?;
+            entry.set("name", name.as_str())?;
+            entry.set("values", values)?;
+            headers.set(name.as_str(), entry)?;
+        }
+        Ok(())
     }
 
     /// Runs the body through the plugins.

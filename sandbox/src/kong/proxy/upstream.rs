@@ -96,13 +96,13 @@ thread_local! {
 
 fn client() -> reqwest::Client {
     CLIENT.with(|cell| {
-        let build = || {
+        cell.get_or_init(|| {
             kctl_net::http::direct()
                 .redirect(reqwest::redirect::Policy::none())
                 .build()
                 .unwrap_or_default()
-        };
-        cell.get_or_init(build).clone()
+        })
+        .clone()
     })
 }
 
@@ -117,7 +117,7 @@ pub async fn send(
         return Err(NO_SERVICE);
     }
 
-    let mut overrides = request.overrides();
+    let overrides = request.overrides();
     let override_or =
         |name: &str, fallback: String| overrides.values.get(name).cloned().unwrap_or(fallback);
     let host = override_or(
@@ -141,20 +141,11 @@ pub async fn send(
     }
     let method = override_or("method", incoming.parts.method.to_string());
     let method = Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET);
-    let upgrade = incoming.parts.headers.get(header::UPGRADE).cloned();
     let body = overrides
         .values
         .get("body")
         .map_or(incoming.body.clone(), |body| Bytes::from(body.clone()));
-    let headers = upstream_headers(
-        &incoming,
-        route_match,
-        request,
-        &mut overrides,
-        &host,
-        &port,
-        upgrade.as_ref(),
-    );
+    let headers = upstream_headers(&incoming, route_match, request, &overrides, &host, &port);
 
     let timeout =
         service_timeout(service, "connect_timeout").max(service_timeout(service, "read_timeout"));
@@ -257,14 +248,14 @@ fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
     }
 }
 
+/// The client's headers as the upstream gets them: without those of the connection, and with Kong's.
 fn upstream_headers(
     incoming: &Incoming,
     route_match: &RouteMatch,
     request: &LuaRequest,
-    overrides: &mut super::request::Overrides,
+    overrides: &super::request::Overrides,
     host: &str,
     port: &str,
-    upgrade: Option<&HeaderValue>,
 ) -> HeaderMap {
     let mut headers = request.request_headers();
     for name in HOP_BY_HOP {
@@ -308,7 +299,7 @@ fn upstream_headers(
     if let Some(authority) = authority.or_else(|| HeaderValue::from_str(&target).ok()) {
         headers.insert(header::HOST, authority);
     }
-    if let Some(upgrade) = upgrade {
+    if let Some(upgrade) = incoming.parts.headers.get(header::UPGRADE) {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, upgrade.clone());
     } else {
@@ -319,10 +310,10 @@ fn upstream_headers(
     for name in &overrides.cleared {
         headers.remove(name.as_str());
     }
-    for name in overrides.headers.keys().cloned().collect::<Vec<_>>() {
-        headers.remove(&name);
-        for value in overrides.headers.get_all(&name) {
-            headers.append(&name, value.clone());
+    for name in overrides.headers.keys() {
+        headers.remove(name);
+        for value in overrides.headers.get_all(name) {
+            headers.append(name, value.clone());
         }
     }
     headers

@@ -52,7 +52,7 @@ pub(super) fn dispatch(
     cluster.generation += 1;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
-    nodes(targets).for_each(|n| current.grants[n] = cluster.generation);
+    nodes(targets).for_each(|node| current.grants[node] = cluster.generation);
     cluster.operations[id] = operation;
     Ok(())
 }
@@ -114,7 +114,7 @@ pub(super) fn assign(
     guard(operation.kind == Kind::Remove)?;
     guard(!operation.phase.has_ended())?;
     guard(cluster.is_admin(node))?;
-    let current_grant = operation.applier.map_or(0, |a| a.grant);
+    let current_grant = operation.applier.map_or(0, |applier| applier.grant);
     guard(current_grant == former_grant || setup.has_mutant(Mutant::AssignUnchecked))?;
 
     cluster.generation += 1;

@@ -78,7 +78,7 @@ pub(super) fn add_faults(world: &World, node: usize, actions: &mut Vec<Action>) 
         actions.push(Action::Crash(node));
     }
     // Nothing renews the lease of an applier that was replaced or has left.
-    let is_replaced = world.applier().is_none_or(|a| a.node != node);
+    let is_replaced = world.applier().is_none_or(|applier| applier.node != node);
     if machine.has_lease && in_operation && (is_replaced || !is_registered) {
         actions.push(Action::ExpireLease(node));
     }

@@ -45,14 +45,14 @@ fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
 }
 
 fn connect_database(host: &Host) -> LuaStatus {
-    if host.store.is_shared() && !host.store.is_reachable() {
+    if host.store.is_database() && !host.store.is_reachable() {
         return (None, Some(UNREACHABLE.to_owned()));
     }
     (Some(true), None)
 }
 
 fn has_new_migrations(host: &Host) -> Result<bool> {
-    if !host.store.is_shared() {
+    if !host.store.is_database() {
         return Ok(false);
     }
     let state = State::of(&host.conf, &host.store).map_err(mlua::Error::runtime)?;

@@ -20,7 +20,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::advice;
 use crate::context::Context;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
@@ -165,16 +164,6 @@ impl Client {
             dialer: dialer(network, false),
             is_local: true,
         })
-    }
-
-    /// Adapts the commands that `text` suggests for `--local`, if that is in use. Pass only kctl's
-    /// own sentences, never values of the user.
-    pub fn advice(&self, text: impl Into<String>) -> String {
-        if self.is_local {
-            advice::advice(&text.into())
-        } else {
-            text.into()
-        }
     }
 
     /// The headers that name the caller in an HTTP request.

@@ -6,6 +6,8 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_source::FetchError;
 
+use crate::output::note;
+
 #[derive(Debug)]
 pub enum CliError {
     Fault(Fault),
@@ -101,15 +103,6 @@ impl CliError {
         Self::Usage(Fault::new(code, message).hint(hint))
     }
 
-    /// Rewrites the message and the hint.
-    pub fn with_text(mut self, rewrite: fn(&str) -> String) -> Self {
-        if let Self::Usage(fault) | Self::Fault(fault) = &mut self {
-            fault.message = rewrite(&fault.message);
-            fault.hint = rewrite(&fault.hint);
-        }
-        self
-    }
-
     /// The exit code; [`EXIT_CODES`] has the meaning of each.
     fn exit_code(&self) -> u8 {
         match self {
@@ -128,11 +121,11 @@ impl CliError {
     /// Prints the error to standard error and returns the exit code.
     pub fn report(self) -> ExitCode {
         if let Self::Usage(fault) | Self::Fault(fault) = &self {
-            eprintln!("✖ {}", fault.message);
+            note!("✖ {}", fault.message);
             if fault.hint.is_empty() {
-                eprintln!("  {}", fault.code);
+                note!("  {}", fault.code);
             } else {
-                eprintln!("  {}   {}", fault.code, fault.hint);
+                note!("  {}   {}", fault.code, fault.hint);
             }
         }
         ExitCode::from(self.exit_code())

@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use kctl_shared::spec::{KongFacts, KongRole};
 
-use crate::advice::advice;
 use crate::cli::Cli;
 use crate::client::Client;
 use crate::command_effect::Effect;
 use crate::fail::{CliError, Outcome};
+use crate::output;
 use daemons::Daemons;
 use directory::Directory;
 pub use request::Request;
@@ -41,6 +41,8 @@ pub async fn run(
         .inspect_err(|_| directory.remove_if_empty())?;
     let daemons = Daemons::start(&directory, config, &request)
         .inspect_err(|_| directory.remove_if_empty())?;
+    // Not earlier: the errors above may refer the user to a cluster.
+    output::suggest_local_commands();
     let client = daemons.client.clone();
     let gateway = daemons.gateway.clone();
 
@@ -80,7 +82,7 @@ pub async fn run(
     };
 
     daemons.stop();
-    outcome.map_err(|error| error.with_text(advice))
+    outcome
 }
 
 fn warn_of_other_nodes(kong: &KongFacts) {

@@ -1,6 +1,5 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 
-mod advice;
 mod allocator;
 mod cli;
 mod client;

@@ -1,4 +1,10 @@
-//! Prints results on standard output in the requested format.
+//! Prints results on standard output in the requested format, and notes on standard error.
+//!
+//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt the
+//! commands in them for `--local`. Users' data goes through [`Printer::print_data`],
+//! [`Printer::print_list`] and [`Printer::print_text`], which change nothing.
+
+mod suggestions;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -8,6 +14,17 @@ use serde::Serialize;
 
 use crate::cli::{Format, Global};
 use crate::fail::{CliError, Outcome};
+#[cfg(test)]
+pub use suggestions::adapt_for_local;
+pub use suggestions::{adapt_suggestions, suggest_local_commands};
+
+/// Like `eprintln!`, for a sentence that may suggest a command.
+macro_rules! note {
+    ($($argument:tt)*) => {
+        eprintln!("{}", $crate::output::adapt_suggestions(&format!($($argument)*)))
+    };
+}
+pub(crate) use note;
 
 /// The longest list of nodes or problems that a description shows in full.
 const LIST_LIMIT: usize = 20;
@@ -82,6 +99,16 @@ impl Printer {
         name: &str,
         text: impl FnOnce() -> String,
     ) -> Outcome {
+        self.print_data(value, name, || adapt_suggestions(&text()))
+    }
+
+    /// Like [`Self::print_value`], for a text with users' data, such as reasons or source code.
+    pub fn print_data<T: Serialize>(
+        &self,
+        value: &T,
+        name: &str,
+        text: impl FnOnce() -> String,
+    ) -> Outcome {
         self.print_text(&match self.format {
             Format::Table | Format::Wide => text(),
             Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
@@ -106,7 +133,7 @@ impl Printer {
         match self.format {
             Format::Jsonl => self.print_text(&prefix_lines("", values.iter().map(to_json))),
             Format::Name => self.print_text(&prefix_lines("", values.iter().map(name))),
-            format => self.print_value(&values, "", || {
+            format => self.print_data(&values, "", || {
                 self.render_table(&table(format == Format::Wide))
             }),
         }
@@ -124,7 +151,9 @@ pub fn write(bytes: &[u8]) -> Outcome {
 
 /// Prints warnings to standard error, because scripts read standard output.
 pub fn warn(warnings: impl IntoIterator<Item: Display>) {
-    eprint!("{}", prefix_lines("▲ ", warnings));
+    for warning in warnings {
+        note!("▲ {warning}");
+    }
 }
 
 fn to_json<T: Serialize>(value: &T) -> String {

@@ -20,7 +20,7 @@ use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, Waiti
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
-use crate::output::render_table;
+use crate::output::{adapt_suggestions, note, render_table};
 use bars::Bars;
 use lines::Lines;
 pub use waits::{WaitThrottle, is_ordinary};
@@ -94,7 +94,7 @@ pub async fn follow_all(
         let commands = operations
             .iter()
             .map(|(_, id)| format!("kctl operation status {id} -w"));
-        client.advice(commands.collect::<Vec<_>>().join("\n  "))
+        commands.collect::<Vec<_>>().join("\n  ")
     };
     let what_continues = if operations.len() == 1 {
         "the operation continues"
@@ -113,7 +113,7 @@ pub async fn follow_all(
             Ok(views)
         }
         () = deadline => {
-            eprintln!("still in progress; watch it again: {}", watch_commands());
+            note!("still in progress; watch it again: {}", watch_commands());
             Err(CliError::Unfinished)
         }
         // With --local, the operation would stop with this process. The daemons handle the signal then.
@@ -143,8 +143,9 @@ async fn watch(
         loop {
             match tokio::time::timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(mut view))) => {
+                    // Progress bars and JSON progress do not pass through `note!`.
                     for wait in &mut view.waiting_on {
-                        wait.message = client.advice(&wait.message);
+                        wait.message = adapt_suggestions(&wait.message);
                     }
                     display.update(&view, &label);
                     if until(&view) {
@@ -154,11 +155,7 @@ async fn watch(
                     // With --local, no second command can resume it while this one holds the lock.
                     if client.is_local && view.phase == Phase::Paused {
                         display.finish();
-                        eprintln!(
-                            "{}",
-                            client
-                                .advice(format!("paused; to see why: kctl operation status {id}"))
-                        );
+                        note!("paused; to see why: kctl operation status {id}");
                         return Err(CliError::Unfinished);
                     }
                     last_view = Some(view);
@@ -197,7 +194,7 @@ impl ProgressMode {
             Self::Bars(bars) => bars.update(view, label),
             Self::Lines(lines) => {
                 for line in lines.take_new_lines(view) {
-                    eprintln!("{label}{line}");
+                    note!("{label}{line}");
                 }
             }
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),

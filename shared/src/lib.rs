@@ -28,7 +28,9 @@ pub mod time;
 
 pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
-pub use presentation::{attention, evidence, operation_log, plural, preview, reach, word};
+pub use presentation::{
+    attention, evidence, operation_log, plural, preview, reach, suggestion, word,
+};
 pub use protocol::{
     codec, convert, level, member_state, node_state, open_enum, operation, proto, saved_entities,
 };

@@ -7,6 +7,7 @@
 //! - [`reach`]: on how many nodes a plugin runs now.
 //! - [`preview`]: what a removal would do.
 //! - [`operation_log`], [`evidence`]: what an operation did, and how it affected traffic.
+//! - [`suggestion`]: the commands inside hints and messages.
 //! - [`word`], [`plural`]: symbols for states; nouns and verbs that agree with a number.
 
 pub mod attention;
@@ -15,4 +16,5 @@ pub mod operation_log;
 pub mod plural;
 pub mod preview;
 pub mod reach;
+pub mod suggestion;
 pub mod word;

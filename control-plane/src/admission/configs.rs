@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{KongState, Stage};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::state::configs::is_suspended;
 use crate::state::model::{Node, Plugin};
@@ -56,10 +56,12 @@ pub(crate) fn check(
                 "{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}"
             );
             return Err(
-                Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message).hint(format!(
-                    "kctl plugin enable {plugin} --all-nodes{}",
-                    group_flag(group.as_str())
-                )),
+                Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message).hint(
+                    SuggestedCommand::new("plugin enable")
+                        .arg(plugin)
+                        .all_nodes()
+                        .group(group),
+                ),
             );
         }
     }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::{group_flag, names};
+use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::spec::KongRole;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::rollout::fleet::Liveness;
 use crate::state::operation::Operation;
@@ -91,10 +92,11 @@ pub(super) fn removal_hint(
     group: &GroupName,
     plugin: &PluginName,
 ) -> String {
-    let command = format!(
-        "kctl plugin remove {plugin} --all-nodes{}",
-        group_flag(group.as_str())
-    );
+    let command = SuggestedCommand::new("plugin remove")
+        .arg(plugin)
+        .all_nodes()
+        .group(group)
+        .to_string();
     match ConfigOwner::of(sources, group) {
         ConfigOwner::Unmanaged => {
             format!(
@@ -133,8 +135,11 @@ pub(crate) fn ensure_can_detach(
         let message = format!(
             "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
         );
-        return Err(Fault::new(Code::CONTROL_PLANE_FIRST, message)
-            .hint(format!("kctl plugin remove {plugin} --group {first}")));
+        return Err(Fault::new(Code::CONTROL_PLANE_FIRST, message).hint(
+            SuggestedCommand::new("plugin remove")
+                .arg(plugin)
+                .explicit_group(first),
+        ));
     }
 
     match (owner, policy.configs_gone) {

@@ -4,10 +4,10 @@
 //! ships, is replaced only if the request says so.
 
 use kctl_package::{KnownKong, refuse_shadows};
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::state::model::Release;
 use crate::state::operation::Operation;
@@ -55,9 +55,12 @@ pub(super) fn ensure_no_foreign_copy(
         let message =
             format!("node {node} has a copy of {plugin} that this cluster did not install");
         Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
-            "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
-             kctl plugin install {plugin} --replace --all-nodes{}",
-            group_flag(operation.group.as_str())
+            "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: {}",
+            SuggestedCommand::new("plugin install")
+                .arg(plugin)
+                .arg("--replace")
+                .all_nodes()
+                .group(&operation.group)
         )))
     }
 }

@@ -14,6 +14,7 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Failure, NodeSpec};
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::time::Timestamp;
 use kctl_shared::version::kong_numbers;
 
@@ -83,7 +84,11 @@ fn ensure_may_boot(
             Code::JOIN_TOKEN_REQUIRED,
             format!("node {node} needs a token to get its plugins"),
         )
-        .hint(format!("kctl node token create --group {}", agent.group))),
+        .hint(
+            SuggestedCommand::new("node token")
+                .arg("create")
+                .explicit_group(&agent.group),
+        )),
         _ => {
             let token: Token = token.parse()?;
             state

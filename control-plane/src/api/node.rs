@@ -10,6 +10,7 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use kctl_shared::spec::FoundPlugin;
+use kctl_shared::suggestion::SuggestedCommand;
 use tonic::{Request, Response, Status};
 
 use super::maintenance::unknown_hold;
@@ -94,7 +95,7 @@ impl Api {
                 Code::PATH_NOT_FOUND,
                 format!("cannot find the files of {plugin} on node {node}"),
             )
-            .hint(format!("kctl doctor --node {node}")));
+            .hint(SuggestedCommand::new("doctor").node(node)));
         };
 
         // Adoption records one release, so all nodes that have the plugin need the same files.
@@ -108,7 +109,11 @@ impl Api {
                 format!("{plugin} differs between the nodes {other} and {node}"),
             )
             .hint(format!(
-                "install one release on all nodes instead: kctl plugin install {plugin} --replace --all-nodes"
+                "install one release on all nodes instead: {}",
+                SuggestedCommand::new("plugin install")
+                    .arg(plugin)
+                    .arg("--replace")
+                    .all_nodes()
             )));
         }
 

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::{group_flag, names};
+use kctl_shared::attention::names;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::Api;
 use crate::admission::hybrid::{ConfigOwner, others};
@@ -93,10 +94,13 @@ fn shared_database_note(state: &ClusterState, operation: &Operation) -> Option<S
 
     Some(format!(
         "Do not configure the plugin yet: {} {} the same database without it, and Kong would \
-         not start again there. First run: kctl plugin enable {plugin} --all-nodes{}.",
+         not start again there. First run: {}.",
         names(&nodes_without_plugin),
         plural::verb(nodes_without_plugin.len(), "use"),
-        group_flag(group.as_str())
+        SuggestedCommand::new("plugin enable")
+            .arg(plugin)
+            .all_nodes()
+            .group(group)
     ))
 }
 

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use kctl_package::{OtherRelease, RockContents};
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
+use kctl_shared::suggestion::SuggestedCommand;
 
 #[derive(Debug)]
 pub(super) struct ClusterReleases {
@@ -60,8 +60,8 @@ impl ClusterReleases {
             .chain(&self.conflicting_plugins);
         let names = all.map(String::as_str).collect::<Vec<_>>().join(" ");
         fault.hint(format!(
-            "plugins that share a library change it together: name all their sources in one install, or run kctl plugin upgrade {names}{}",
-            group_flag(&self.group)
+            "plugins that share a library change it together: name all their sources in one install, or run {}",
+            SuggestedCommand::new("plugin upgrade").arg(names).group(&self.group)
         ))
     }
 }

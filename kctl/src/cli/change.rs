@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::complete;
+use kctl_shared::suggestion::SuggestedCommand;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {
@@ -58,20 +59,19 @@ pub struct TargetArgs {
     pub group: Option<String>,
 }
 
-impl std::fmt::Display for TargetArgs {
-    /// The options as a user types them for a cluster.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut options = Vec::new();
+impl TargetArgs {
+    /// Gives `command` the same target, as a user types it for a cluster.
+    pub fn add_to(&self, mut command: SuggestedCommand) -> SuggestedCommand {
         if self.all_nodes || self.local {
-            options.push("--all-nodes".to_owned());
+            command = command.all_nodes();
         }
         if let Some(group) = &self.group {
-            options.push(format!("--group {group}"));
+            command = command.explicit_group(group);
         }
         for node in &self.nodes {
-            options.push(format!("--node {node}"));
+            command = command.node(node);
         }
-        f.write_str(&options.join(" "))
+        command
     }
 }
 

@@ -64,7 +64,7 @@ async fn list(ctx: &CommandContext) -> Outcome {
 async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
     let view = ctx.client.unary(GroupApi::set, request.clone()).await?;
     ctx.printer
-        .print_value(&view, &format!("group/{}", view.name), || {
+        .print_data(&view, &format!("group/{}", view.name), || {
             let mut out = ctx
                 .printer
                 .render_table(&table(std::slice::from_ref(&view)));

@@ -8,6 +8,7 @@ use kctl_shared::proto::v1::{StatusRequest, StatusView};
 use crate::client::ClusterApi;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::adapt_suggestions;
 
 pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
@@ -39,14 +40,14 @@ fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
         attention: attention::list(view),
         ..view.clone()
     };
+    // Scripts run the fix, so it is adapted in JSON too.
     for item in &mut view.attention {
-        item.fix = ctx.client.advice(&item.fix);
+        item.fix = adapt_suggestions(&item.fix);
     }
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {
         view.cluster = None;
     }
-    ctx.printer.print_value(&view, "status", || {
-        ctx.client.advice(text::describe(&ctx.printer, &view))
-    })
+    ctx.printer
+        .print_value(&view, "status", || text::describe(&ctx.printer, &view))
 }

@@ -13,6 +13,7 @@ use kctl_shared::proto::v1::{NodeStepView, OperationView};
 use super::has_stopped;
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
+use crate::output::note;
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
@@ -34,27 +35,24 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
     }
 
     if let Some(line) = evidence::rolled_back(view) {
-        eprintln!("↺ {line}");
+        note!("↺ {line}");
     }
     let unproven = find_nodes_awaiting_start(view);
     for (node, step) in &unproven {
-        eprintln!("▲ {node}: {}", step.message);
+        note!("▲ {node}: {}", step.message);
     }
     for excuse in &view.excused {
         eprintln!("~ excused {}: {}", excuse.node, excuse.reason);
     }
-    print_failures(client, view);
+    print_failures(view);
     print_rejected_configs(view);
 
     if view.partial && !view.refused.is_empty() {
-        eprintln!("▲ partial: everything was restored except the configuration named above.");
+        note!("▲ partial: everything was restored except the configuration named above.");
     } else if !unproven.is_empty() {
-        eprintln!(
-            "▲ not proven on the nodes named above: start Kong there, then: {}",
-            client.advice("kctl status")
-        );
+        note!("▲ not proven on the nodes named above: start Kong there, then: kctl status");
     } else if view.partial {
-        eprintln!(
+        note!(
             "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
         );
     } else if view.phase == Phase::Compensated {
@@ -62,11 +60,7 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
     }
 
     print_leftover_files(client, view);
-    eprintln!(
-        "  details: {} {}",
-        client.advice("kctl operation status"),
-        view.id
-    );
+    note!("  details: kctl operation status {}", view.id);
     Err(CliError::OperationFailed)
 }
 
@@ -83,22 +77,22 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
     last_steps
 }
 
-fn print_failures(client: &Client, view: &OperationView) {
+fn print_failures(view: &OperationView) {
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
-            eprintln!("✖ {}: {} failed", title(step), node.node);
-            eprintln!("    {}", client.advice(&node.message));
-            eprintln!("    {}", node.code);
+            note!("✖ {}: {} failed", title(step), node.node);
+            note!("    {}", node.message);
+            note!("    {}", node.code);
         }
     }
     if let Some(error) = &view.error {
-        eprintln!(
+        note!(
             "✖ {} {} {}: {} {}",
             view.kind,
             view.plugins.join(" "),
             view.phase.to_lowercase(),
             error.code,
-            client.advice(&error.message)
+            error.message
         );
     }
 }
@@ -106,12 +100,12 @@ fn print_failures(client: &Client, view: &OperationView) {
 fn print_rejected_configs(view: &OperationView) {
     for refused in &view.refused {
         match (refused.what.as_str(), refused.id.as_str()) {
-            (_, "") => eprintln!(
+            (_, "") => note!(
                 "✖ clients may not get the configurations of {}",
                 view.plugins.join(" ")
             ),
-            ("", id) => eprintln!("✖ configuration {id} could not be restored"),
-            (what, id) => eprintln!("✖ {what} {id} could not be restored"),
+            ("", id) => note!("✖ configuration {id} could not be restored"),
+            (what, id) => note!("✖ {what} {id} could not be restored"),
         }
         let prefix = if refused.code == Code::ENTITY_REFUSED {
             "Kong said: "
@@ -141,7 +135,7 @@ fn print_aborted_removal(view: &OperationView) {
     } else {
         "see above for its configurations"
     };
-    eprintln!("↺ aborted: {nodes}; {}.", attach_summary.unwrap_or(configs));
+    note!("↺ aborted: {nodes}; {}.", attach_summary.unwrap_or(configs));
 }
 
 fn print_leftover_files(client: &Client, view: &OperationView) {
@@ -156,7 +150,7 @@ fn print_leftover_files(client: &Client, view: &OperationView) {
         } else {
             "the agent"
         };
-        eprintln!(
+        note!(
             "  staged files may remain on {}; {who} deletes them as soon as it can",
             names(&excused_nodes)
         );

@@ -1,31 +1,7 @@
 //! Renders a message or hint so that each shell command in it gets a button that copies it.
-//!
-//! Commands are not marked in the text. One starts at a known prefix, and ends at the punctuation
-//! with which the sentence continues.
 
 use askama::Template;
-
-/// How commands begin. A sentence can begin with "kctl" too, so the word after it counts.
-const COMMAND_PREFIXES: [&str; 16] = [
-    "kctl apply",
-    "kctl audit",
-    "kctl auth",
-    "kctl cluster",
-    "kctl config",
-    "kctl dashboard",
-    "kctl diff",
-    "kctl doctor",
-    "kctl explain",
-    "kctl group",
-    "kctl node",
-    "kctl operation",
-    "kctl plugin",
-    "kctl status",
-    "kubectl",
-    "systemctl",
-];
-/// What continues the sentence after a command.
-const COMMAND_ENDS: [&str; 6] = ["; ", ", ", " (", "`", "\n", " or "];
+use kctl_shared::suggestion::{SuggestedCommand, find_commands};
 
 #[derive(Debug, Template)]
 #[template(path = "advice.html")]
@@ -36,29 +12,26 @@ pub(super) struct Advice {
 
 impl Advice {
     pub fn new(text: &str) -> Self {
-        let mut parts = Vec::new();
-        let mut rest = text;
-        while let Some(start) = next_command(rest) {
-            let (words, tail) = rest.split_at(start);
-            let end = COMMAND_ENDS
-                .iter()
-                .filter_map(|end| tail.find(end))
-                .min()
-                .unwrap_or(tail.len());
-            let command = tail[..end].trim_end_matches('.');
-            // The text was clipped in the middle of this command.
-            if command.ends_with('…') {
-                break;
+        let mut parts: Vec<(String, String)> = Vec::new();
+        let mut position = 0;
+        for command in find_commands(text).filter(|command| !command.is_clipped()) {
+            let words = &text[position..command.range.start];
+            match parts.last_mut() {
+                // One button copies a whole chain of commands.
+                Some((_, chain)) if words == " && " => {
+                    chain.push_str(&text[position..command.range.end])
+                }
+                _ => parts.push((words.replace('`', ""), command.text.to_owned())),
             }
-            parts.push((words.replace('`', ""), command.to_owned()));
-            rest = &tail[command.len()..];
+            position = command.range.end;
         }
-        parts.push((rest.replace('`', ""), String::new()));
+        parts.push((text[position..].replace('`', ""), String::new()));
         Self { parts }
     }
 
     /// Replaces `command` with a pointer to the page's button for `verb`, which does the same.
-    pub fn with_button(mut self, command: &str, verb: &str) -> Self {
+    pub fn with_button(mut self, command: &SuggestedCommand, verb: &str) -> Self {
+        let command = command.to_string();
         for (words, part_command) in self
             .parts
             .iter_mut()
@@ -77,25 +50,10 @@ impl Advice {
 
 /// `text` up to the clause that has its first command.
 pub(super) fn before_commands(text: &str) -> &str {
-    let clause = next_command(text).and_then(|at| text[..at].rfind("; "));
+    let clause = find_commands(text)
+        .next()
+        .and_then(|command| text[..command.range.start].rfind("; "));
     &text[..clause.unwrap_or(text.len())]
-}
-
-/// Whether the `len` bytes at `start` begin and end at the boundary of a word.
-fn is_whole_word(text: &str, start: usize, len: usize) -> bool {
-    let before = text[..start].chars().next_back();
-    let after = text[start + len..].chars().next();
-    before.is_none_or(|c| " `".contains(c)) && after.is_none_or(|c| " `;,.".contains(c))
-}
-
-/// The byte offset of the first command.
-fn next_command(text: &str) -> Option<usize> {
-    COMMAND_PREFIXES
-        .iter()
-        .flat_map(|command| text.match_indices(command))
-        .filter(|(at, prefix)| is_whole_word(text, *at, prefix.len()))
-        .map(|(at, _)| at)
-        .min()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
+use kctl_shared::suggestion;
 
 use super::advice::{Advice, before_commands};
 use super::badge::{StateBadge, Tone};
@@ -73,7 +74,8 @@ impl<'a> Row<'a> {
         let message = Advice::new(&clip(&problem.message));
         // The reason why an operation waits may name its commands itself.
         let is_repeated = operation.is_some() && message.has_commands();
-        let fix = Some(shorten_command(&problem.fix)).filter(|fix| !fix.is_empty() && !is_repeated);
+        let fix = Some(suggestion::shorten(&problem.fix, MAX_FIX_BYTES))
+            .filter(|fix| !fix.is_empty() && !is_repeated);
         Self {
             problem,
             badge: severity_badge(problem),
@@ -92,15 +94,6 @@ pub(super) fn first_nodes(problem: &AttentionView) -> Vec<&str> {
     nodes.sort_by(|a, b| compare_str(a, b));
     nodes.truncate(MAX_NAMED_NODES);
     nodes
-}
-
-/// Cuts a long command between two words, so that it still runs.
-fn shorten_command(fix: &str) -> &str {
-    let cut = fix
-        .match_indices(' ')
-        .map(|(at, _)| at)
-        .find(|at| *at > MAX_FIX_BYTES);
-    cut.map_or(fix, |at| fix[..at].trim_end_matches(" --node"))
 }
 
 /// A badge with the colour and symbol of the problem's severity.

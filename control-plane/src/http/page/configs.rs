@@ -3,7 +3,6 @@
 //! An agent reads them from Kong for each request, in the viewer's name and with secret values hidden.
 
 use askama::Template;
-use kctl_shared::attention::group_flag;
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::configs::{ConfigState, is_about_file};
 use kctl_shared::fault::Fault;
@@ -12,6 +11,7 @@ use kctl_shared::proto::v1::{
     ConfigHistoryRequest, ConfigHistoryResponse, ConfigView, GroupView, ListConfigsRequest,
     ListConfigsResponse, PluginConfig,
 };
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::advice::Advice;
 use super::badge::StateBadge;
@@ -125,11 +125,12 @@ impl ConfigsSource {
                 .filter(|line| mentions_plugin(line, &request.name))
                 .cloned()
                 .collect(),
-            command: Advice::new(&format!(
-                "kctl config list --plugin {}{}",
-                request.name,
-                group_flag(group)
-            )),
+            command: Advice::new(
+                &SuggestedCommand::new("config list")
+                    .arg(&request.name)
+                    .group(group)
+                    .to_string(),
+            ),
         }
     }
 }

@@ -11,6 +11,7 @@ use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPha
 use kctl_shared::operation_log;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone};
@@ -134,7 +135,8 @@ impl<'a> OperationCard<'a> {
     fn advice(&self, wait: &WaitingOn) -> Advice {
         let mut advice = Advice::new(&clip(&wait.message));
         for (verb, _) in &self.buttons.0 {
-            let command = format!("kctl operation {verb} {}", self.operation.id);
+            let command =
+                SuggestedCommand::new(&format!("operation {verb}")).arg(&self.operation.id);
             advice = advice.with_button(&command, verb);
         }
         advice

@@ -62,7 +62,7 @@ pub async fn run(
         }
         if tokio::time::Instant::now() > deadline {
             eprintln!(
-                "plain connections are still accepted; to continue: kctl cluster encrypt [--force]"
+                "plain connections are still accepted; to continue: kctl cluster encrypt, if necessary with --force"
             );
             return Err(CliError::Unfinished);
         }

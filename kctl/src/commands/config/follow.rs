@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kctl_shared::attention::group_flag;
 use kctl_shared::proto::v1::{ConfigRevisionView, ErrorView};
+use kctl_shared::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
 use super::environment::EnvValues;
@@ -16,6 +16,7 @@ use super::report::DiffOutput;
 use crate::cli::{FlowArgs, ProgressStyle};
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::note;
 use crate::progress::WaitThrottle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -55,11 +56,7 @@ pub async fn wait_and_print(
             ctx.printer
                 .print_value(&inline_json(&report), &name, String::new)?;
         }
-        eprint!(
-            "{}",
-            ctx.client
-                .advice(describe_harm(&own_revision, harm, &newest, group))
-        );
+        note!("{}", describe_harm(&own_revision, harm, &newest, group));
         return Err(CliError::OperationFailed);
     }
 
@@ -75,9 +72,8 @@ pub async fn wait_and_print(
             checked => checked,
         };
         let undo = format!(
-            "   undo: {}{}",
-            ctx.client.advice("kctl config undo"),
-            group_flag(group)
+            "   undo: {}",
+            SuggestedCommand::new("config undo").group(group)
         );
         format!(
             "{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n",
@@ -128,7 +124,7 @@ async fn wait_for_newest_revision(
                 ProgressStyle::Auto | ProgressStyle::Plain
                     if throttle.should_print_update("", wait) =>
                 {
-                    eprintln!("… {}", wait.message)
+                    note!("… {}", wait.message)
                 }
                 _ => {}
             }
@@ -136,11 +132,8 @@ async fn wait_for_newest_revision(
         }
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
-            let history = ctx.client.advice("kctl config history");
-            eprintln!(
-                "still in progress; to see the state: {history}{}",
-                group_flag(group)
-            );
+            let history = SuggestedCommand::new("config history").group(group);
+            note!("still in progress; to see the state: {history}");
             return Err(CliError::Unfinished);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -167,22 +160,23 @@ fn describe_harm(
     group: &str,
 ) -> String {
     let number = own_revision.number;
-    let flag = group_flag(group);
+    let undo = SuggestedCommand::new("config undo").group(group);
+    let history = SuggestedCommand::new("config history").group(group);
     let outcome = match &own_revision.undo_error {
         Some(why) => format!(
-            "✖ Revision {number} does harm, and kctl could not undo it: {}; try: kctl config undo{flag}",
+            "✖ Revision {number} does harm, and kctl could not undo it: {}; try: {undo}",
             why.message
         ),
         None if newest.undo_to == Some(number - 1) && newest.refused.is_empty() => {
             format!("↺ Undone: the configurations are as before revision {number}.")
         }
         None => format!(
-            "✖ Revision {number} did harm. Kong has revision {} now; check it: kctl config history{flag}",
+            "✖ Revision {number} did harm. Kong has revision {} now; check it: {history}",
             newest.number
         ),
     };
     format!(
-        "{outcome}\n✖ {}\n    {}   to keep such a change, add --no-traffic-check\n",
+        "{outcome}\n✖ {}\n    {}   to keep such a change, add --no-traffic-check",
         harm.message, harm.code
     )
 }

@@ -6,11 +6,11 @@ use kctl_shared::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, Config
 use crate::client::ConfigApi;
 use crate::command_context::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{Table, build_table, format_time, prefix_lines};
+use crate::output::{Table, adapt_suggestions, build_table, format_time, prefix_lines};
 
 pub async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     let history = fetch_history(ctx, group).await?;
-    ctx.printer.print_value(&history, "config", || {
+    ctx.printer.print_data(&history, "config", || {
         let mut text = ctx.printer.render_table(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
@@ -56,7 +56,7 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
 
 fn describe_state(revision: &ConfigRevisionView) -> String {
     if let Some(wait) = &revision.waiting {
-        format!("… {}", wait.message)
+        format!("… {}", adapt_suggestions(&wait.message))
     } else if let Some(harm) = &revision.harm {
         format!("✖ {}", harm.code)
     } else if !revision.applied {

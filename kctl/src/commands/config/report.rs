@@ -18,7 +18,7 @@ use super::plugins::Install;
 use crate::cli::Format;
 use crate::command_context::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::format_location;
+use crate::output::{adapt_suggestions, format_location};
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -131,7 +131,7 @@ impl DiffOutput {
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
         ctx.printer
-            .print_value(&inline_json(self), "config", || self.render())?;
+            .print_data(&inline_json(self), "config", || self.render())?;
         if self.problems.is_empty() {
             Ok(())
         } else {
@@ -223,7 +223,9 @@ impl ProblemOutput {
         };
         format!(
             "✖ {place}{path}{}\n    {}   {}\n",
-            self.message, self.code, self.hint
+            self.message,
+            self.code,
+            adapt_suggestions(&self.hint)
         )
     }
 }
@@ -256,7 +258,7 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
     {
         let report = DiffOutput::from_problems(vec![fault.clone().into()]);
         ctx.printer
-            .print_value(&inline_json(&report), "config", String::new)?;
+            .print_data(&inline_json(&report), "config", String::new)?;
     }
     outcome
 }

@@ -1,10 +1,15 @@
-//! Checks that the generated pages in docs/ match the sources, and that all links resolve.
+//! Checks that the generated pages in docs/ match the sources, and that the links, source files
+//! and commands that the documentation names exist.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+mod suggestions;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use regex::Regex;
 
 use super::render_pages;
 
@@ -15,11 +20,33 @@ fn repository_root() -> PathBuf {
         .to_owned()
 }
 
-fn list_markdown_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    entries.filter(|path| path.extension().is_some_and(|end| end == "md"))
+/// The files below `directory` whose name ends with `suffix`, without those of cargo and git.
+fn list_files(directory: &Path, suffix: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.ends_with("target") || path.ends_with(".git") {
+            continue;
+        }
+        if path.is_dir() {
+            files.extend(list_files(&path, suffix));
+        } else if path.to_string_lossy().ends_with(suffix) {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Expands `a/{b,c}.rs` as a shell does.
+fn expand_braces(pattern: &str) -> Vec<String> {
+    let Some((start, rest)) = pattern.split_once('{') else {
+        return vec![pattern.to_owned()];
+    };
+    let (choices, end) = rest.split_once('}').unwrap();
+    choices
+        .split(',')
+        .flat_map(|choice| expand_braces(&format!("{start}{}{end}", choice.trim())))
+        .collect()
 }
 
 /// The anchors of a page's headings, as GitHub makes them.
@@ -56,9 +83,7 @@ fn generated_pages_are_up_to_date() {
 
 #[test]
 fn links_resolve() {
-    for page in list_markdown_files(&repository_root())
-        .chain(list_markdown_files(&repository_root().join("docs")))
-    {
+    for page in list_files(&repository_root(), ".md") {
         let text = fs::read_to_string(&page).unwrap();
         for link in text
             .split("](")
@@ -85,4 +110,24 @@ fn links_resolve() {
             }
         }
     }
+}
+
+#[test]
+fn source_files_named_in_markdown_exist() {
+    let sources = list_files(&repository_root(), ".rs");
+    let file_name = Regex::new(r"`((?:[\w./-]|\{[\w/, -]+\})+\.rs)`").unwrap();
+
+    let mut missing = Vec::new();
+    for page in list_files(&repository_root(), ".md") {
+        let text = fs::read_to_string(&page).unwrap();
+        for name in file_name
+            .captures_iter(&text)
+            .flat_map(|found| expand_braces(&found[1]))
+        {
+            if !sources.iter().any(|source| source.ends_with(&name)) {
+                missing.push(format!("{}: there is no {name}", page.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "{}", missing.join("\n"));
 }

@@ -71,7 +71,7 @@ pub async fn follow(
 
 /// Prints the operations, for people or as JSON.
 pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
-    let describe = |view| ctx.client.advice(describe(&ctx.printer, view));
+    let describe = |view| describe(&ctx.printer, view);
     match views {
         [view] => ctx.printer.print_value(view, &view.id, || describe(view)),
         _ => {

@@ -82,7 +82,7 @@ fn print_effect(
         if args.why.dry_run {
             describe(&ctx.printer, view)
         } else {
-            format!("{noun} {} {}\n", args.id, ctx.client.advice(effect))
+            format!("{noun} {} {effect}\n", args.id)
         }
     })
 }

@@ -76,10 +76,7 @@ pub async fn finish(
                     results.push(describe_success(&view.plugins.join(" "), Some(view), note));
                 }
             }
-            results
-                .into_iter()
-                .map(|text| ctx.client.advice(text))
-                .collect()
+            results.concat()
         })?;
     verdict::ensure_all_succeeded(&ctx.client, &operations)
 }

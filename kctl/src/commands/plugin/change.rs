@@ -19,7 +19,7 @@ use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, value_name};
 use crate::command_context::CommandContext;
 use crate::commands::operation;
 use crate::fail::{CliError, Outcome};
-use crate::output::warn;
+use crate::output::{note, warn};
 use crate::progress::{self, verdict};
 use crate::query::all_nodes;
 
@@ -128,17 +128,13 @@ pub async fn finish(
     name: &str,
     describe_success: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    let text = |view: Option<&OperationView>| ctx.client.advice(describe_success(view));
-    warn(
-        accepted
-            .warnings
-            .iter()
-            .map(|warning| ctx.client.advice(warning)),
-    );
+    warn(&accepted.warnings);
     let Some(view) = accepted.operation else {
         return ctx
             .printer
-            .print_value(&serde_json::json!({"started": false}), name, || text(None));
+            .print_value(&serde_json::json!({"started": false}), name, || {
+                describe_success(None)
+            });
     };
     if flow.dry_run {
         return ctx.printer.print_value(&view, name, || {
@@ -160,15 +156,16 @@ pub async fn finish(
     )
     .await?;
     if progress::has_stopped(&view) {
-        return ctx.printer.print_value(&view, name, || {
-            ctx.client.advice(describe_stopped_removal(&view))
-        });
+        return ctx
+            .printer
+            .print_value(&view, name, || describe_stopped_removal(&view));
     }
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return verdict::ensure_succeeded(&ctx.client, &view);
     }
     warn_of_node_conditions(ctx, std::slice::from_ref(&view)).await;
-    ctx.printer.print_value(&view, name, || text(Some(&view)))?;
+    ctx.printer
+        .print_value(&view, name, || describe_success(Some(&view)))?;
     verdict::ensure_succeeded(&ctx.client, &view)
 }
 
@@ -245,6 +242,6 @@ pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[Operati
         }
     }
     for (message, nodes) in nodes_by_warning {
-        eprintln!("▲ {}: {message}", names(&nodes));
+        note!("▲ {}: {message}", names(&nodes));
     }
 }

@@ -56,7 +56,7 @@ pub async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
 
     let diff = compare(&old.into(), &new)?;
     ctx.printer
-        .print_value(&diff, &format!("plugin/{}", diff.plugin), || diff.render())?;
+        .print_data(&diff, &format!("plugin/{}", diff.plugin), || diff.render())?;
     if args.exit_code && diff.differs {
         Err(CliError::ProblemsFound { errors: false })
     } else {

@@ -12,7 +12,7 @@ pub async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(ctx, &name, &group).await?;
     let nodes = nodes_for_table(ctx).await?;
     let resource_name = format!("plugin/{}", view.name);
-    ctx.printer.print_value(&view, &resource_name, || {
+    ctx.printer.print_data(&view, &resource_name, || {
         let wide = true;
         let table = plugin_table(std::slice::from_ref(&view), &nodes, wide);
         ctx.printer.render_table(&table) + &describe_release(&view)

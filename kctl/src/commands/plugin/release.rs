@@ -4,6 +4,7 @@ use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{DownloadRequest, PluginView};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use crate::client::{Api as _, ArtifactApi, Client};
 
@@ -56,8 +57,11 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
         None => Ok(()),
         Some(wanted) => {
             let message = format!("group {group} runs {name} {version}, not {wanted}");
-            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
-                .hint(format!("kctl plugin history {name} --group {group}")))
+            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(
+                SuggestedCommand::new("plugin history")
+                    .arg(name)
+                    .explicit_group(group),
+            ))
         }
     }
 }

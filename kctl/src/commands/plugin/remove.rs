@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use kctl_shared::level::Level;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::batch;
 use super::change::{build_policy, choose_request_id, finish, parse_target};
@@ -27,7 +28,10 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     } else {
         "remove"
     };
-    let example = format!("kctl plugin {verb} {} --all-nodes", args.names.join(" "));
+    let example = SuggestedCommand::new(&format!("plugin {verb}"))
+        .arg(args.names.join(" "))
+        .all_nodes()
+        .to_string();
     let (target, group) = parse_target(&args.target, &example)?;
 
     // Fail before any request if the confirmation cannot be asked for.
@@ -124,9 +128,10 @@ fn describe_removal(
             )
         }
         Some(view) => format!(
-            "✔ removed {name}{}.{}   undo: kctl plugin undo {name} {target}\n",
+            "✔ removed {name}{}.{}   undo: {}\n",
             describe_duration(view).replace(',', " in"),
-            summary::describe_traffic_check(view)
+            summary::describe_traffic_check(view),
+            target.add_to(SuggestedCommand::new("plugin undo").arg(name))
         ),
         None => String::new(),
     };

@@ -3,6 +3,7 @@
 use kctl_shared::level::Level;
 use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{OperationView, UndoRequest};
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::change::{build_policy, choose_request_id, finish, follow_rollback, parse_target};
 use super::summary::{describe_duration, describe_traffic_check};
@@ -14,7 +15,10 @@ use crate::fail::Outcome;
 pub async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = parse_target(
         &args.target,
-        &format!("kctl plugin undo {} --all-nodes", args.name),
+        &SuggestedCommand::new("plugin undo")
+            .arg(&args.name)
+            .all_nodes()
+            .to_string(),
     )?;
     if args.force_config {
         ctx.client

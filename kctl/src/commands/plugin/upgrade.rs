@@ -9,6 +9,7 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
 use super::change::group_name;
@@ -112,7 +113,12 @@ async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec
 
     if name.contains('/') {
         let message = format!("no plugin of group {group} was installed from the rock {name}");
-        let hint = format!("kctl plugin list; or kctl plugin install {name} --group {group}");
+        let hint = format!(
+            "kctl plugin list; or {}",
+            SuggestedCommand::new("plugin install")
+                .arg(name)
+                .explicit_group(group)
+        );
         return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
             .hint(hint)
             .into());

@@ -9,6 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
+use kctl_shared::suggestion::find_commands;
 use kctl_shared::word::{Tone, mark};
 
 use crate::commands::cluster::status::member_table;
@@ -91,7 +92,7 @@ fn describe_problem(item: &AttentionView, limit: usize) -> String {
     };
 
     // A command with only some of the names would look complete, so it gets none.
-    let fix = match item.fix.strip_suffix(&item.nodes.join(" ")) {
+    let fix = match strip_node_names(item) {
         Some(command) if nodes.len() > limit => {
             format!(
                 "{command}NODE…   with all {} names: kctl status -o wide",
@@ -104,6 +105,13 @@ fn describe_problem(item: &AttentionView, limit: usize) -> String {
         "  {mark} {subject}{}   {}\n      fix: {fix}\n",
         item.message, item.code
     )
+}
+
+/// The fix without the problem's nodes, if it ends with a command that lists them.
+fn strip_node_names(item: &AttentionView) -> Option<&str> {
+    let command = find_commands(&item.fix).last()?;
+    let start = item.fix.strip_suffix(&item.nodes.join(" "))?;
+    command.range.contains(&start.len()).then_some(start)
 }
 
 /// Lists every node of a small fleet. A large one gets counts, and rows for unusual nodes only.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::remedy::{self, group_flag};
+use super::remedy;
 use super::{AttentionItem, Remedy, Severity, UNDO};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
@@ -16,6 +16,7 @@ use crate::proto::v1::{
     ClusterView, GroupView, NodeView, OperationView, PluginErrorView, PluginView, StatusView,
     WaitingOn,
 };
+use crate::suggestion::SuggestedCommand;
 
 impl AttentionItem {
     fn new(
@@ -193,8 +194,8 @@ fn find_config_wait(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionIt
         Code::GROUP_HELD => format!("kctl group unhold {}", group.name),
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!(
-            "kctl explain {reason}; follow it: kctl config history{}",
-            group_flag(&group.name)
+            "kctl explain {reason}; follow it: {}",
+            SuggestedCommand::new("config history").group(&group.name)
         ),
     };
     let item = AttentionItem::new(Severity::Warning, Code::CONFIG_WAITING, message, remedy);

@@ -5,6 +5,7 @@ use super::Remedy;
 use crate::codes::{Code, Topic};
 use crate::node_state::NodeState;
 use crate::proto::v1::{FailedStartView, NodeView, PluginView};
+use crate::suggestion::SuggestedCommand;
 
 /// Finds and fixes most problems of a node.
 const RUN_DOCTOR: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
@@ -45,7 +46,6 @@ pub fn for_silent_agent(node: &NodeView, code: &Code) -> &'static str {
 /// The fix for a container of `group` whose Kong did not start for `reason`.
 pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
     let plugin = &start.plugin;
-    let group = group_flag(group);
     let kong = if start.kong_version.is_empty() {
         "VERSION"
     } else {
@@ -55,11 +55,20 @@ pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> 
     let is_managed = !start.version.is_empty();
     if is_managed {
         format!(
-            "go back to the former image, or upgrade or remove {plugin}. To see what this Kong needs: kctl plugin lint --installed --kong {kong}{group}"
+            "go back to the former image, or upgrade or remove {plugin}. To see what this Kong needs: {}",
+            SuggestedCommand::new("plugin lint")
+                .arg("--installed")
+                .arg("--kong")
+                .arg(kong)
+                .group(group)
         )
     } else if *reason == Code::IN_USE_NOT_ENABLED {
         format!(
-            "kctl plugin install DIRECTORY-OF-{plugin} --all-nodes{group}, or delete its configurations in Kong"
+            "{}, or delete its configurations in Kong",
+            SuggestedCommand::new("plugin install")
+                .arg(format!("DIRECTORY-OF-{plugin}"))
+                .all_nodes()
+                .group(group)
         )
     } else {
         format!(
@@ -133,8 +142,8 @@ pub fn for_condition(
             names_nodes: true,
         },
         Code::CONFIG_DRIFT => format!(
-            "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
-            group_flag(&node.group),
+            "{}; restore them: kctl group set {} --config-drift heal",
+            SuggestedCommand::new("config history").group(&node.group),
             node.group
         )
         .into(),

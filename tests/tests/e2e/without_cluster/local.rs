@@ -275,6 +275,27 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
 
     lone.install(&source).ok();
     assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+
+    // A hold stops a change. The only node cannot be excused, so kctl does not suggest that.
+    lone.kctl(&["node", "hold", "local", "-m", "see kctl status"])
+        .ok();
+    let upgrade = plugins::good(lone.temp(), "moody", "2.0.0");
+    let install = lone.kctl(&[
+        "plugin",
+        "install",
+        upgrade.to_str().unwrap(),
+        "--timeout",
+        "3s",
+    ]);
+    assert_eq!(install.code, exit_code::IN_PROGRESS, "{install:?}");
+    let operation = lone.kctl(&["operation", "status", "moody"]).ok();
+    for output in [install.err, operation] {
+        assert_contains(
+            &output,
+            "(see kctl status); to continue: kctl node unhold --local local",
+        );
+        assert!(!output.contains("excuse"), "{output}");
+    }
 }
 
 #[test]

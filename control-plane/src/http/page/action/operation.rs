@@ -2,6 +2,7 @@
 
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use kctl_shared::suggestion::SuggestedCommand;
 use kctl_shared::word_enum;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
@@ -114,10 +115,13 @@ impl Action for OperationAction {
         let verb = &request.verb;
         let node = &request.query.node;
         let is_excuse = *self == Self::Excuse;
-        let (node_prefix, flags) = match self {
-            Self::Excuse => (format!("{node} from "), format!(" --node {node} -m REASON")),
-            _ => Default::default(),
-        };
+        let mut command =
+            SuggestedCommand::new(&format!("operation {verb}")).arg(target_id(request));
+        let mut node_prefix = String::new();
+        if is_excuse {
+            command = command.node(node).arg("-m").arg("REASON");
+            node_prefix = format!("{node} from ");
+        }
 
         // Another person may have approved this wave meanwhile. The confirmation must not approve the next one.
         let finished_steps = plan
@@ -130,7 +134,7 @@ impl Action for OperationAction {
             warnings: batch_warning(request, &plan).into_iter().collect(),
             title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
             text: self.text().into(),
-            command: format!("kctl operation {verb} {}{flags}", target_id(request)),
+            command: command.to_string(),
             back: link::operation(&request.name),
             terms: if approves_wave {
                 finished_steps.to_string()

@@ -1,6 +1,6 @@
 //! `/plugins/{name}/{verb}`: the same as `kctl plugin undo` and `kctl plugin remove`.
 
-use kctl_shared::attention::{group_flag, names};
+use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, StepKind};
@@ -9,6 +9,7 @@ use kctl_shared::preview;
 use kctl_shared::proto::v1::{
     OperationAccepted, OperationView, RemoveRequest, RevisionView, Target, UndoRequest,
 };
+use kctl_shared::suggestion::SuggestedCommand;
 
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::plugin::PluginInGroup;
@@ -89,11 +90,10 @@ impl PluginAction {
         if install_count <= removed_count {
             return None;
         }
-        let command = format!(
-            "kctl plugin undo {} --node NODE{}",
-            request.name,
-            group_flag(&self.group)
-        );
+        let command = SuggestedCommand::new("plugin undo")
+            .arg(&request.name)
+            .node("NODE")
+            .group(&self.group);
         let nodes = plural::count(install_count, "node");
         Some(format!(
             "This installs it on {nodes}, but it was removed from {removed_count}. To choose the nodes: {command}"
@@ -123,22 +123,15 @@ impl PluginAction {
         )
     }
 
-    /// The command line flags that select the same nodes and group.
-    fn target_flags(&self) -> String {
-        let nodes: String = self
-            .nodes
-            .iter()
-            .map(|node| format!(" --node {node}"))
-            .collect();
-        format!(
-            "{}{}",
-            if nodes.is_empty() {
-                " --all-nodes"
-            } else {
-                &nodes
-            },
-            group_flag(&self.group)
-        )
+    /// Adds the options that select the same nodes and group.
+    fn add_target(&self, mut command: SuggestedCommand) -> SuggestedCommand {
+        if self.nodes.is_empty() {
+            command = command.all_nodes();
+        }
+        for node in &self.nodes {
+            command = command.node(node);
+        }
+        command.group(&self.group)
     }
 }
 
@@ -204,9 +197,13 @@ impl Action for PluginAction {
             Verb::Undo(_) => self.describe_undo(name, &plan),
         };
         let command = match self.verb {
-            Verb::Remove => format!("kctl plugin remove {name}"),
-            Verb::Undo(_) => format!("kctl plugin undo {name} --to {}", plan.undo_to),
+            Verb::Remove => SuggestedCommand::new("plugin remove").arg(name),
+            Verb::Undo(_) => SuggestedCommand::new("plugin undo")
+                .arg(name)
+                .arg("--to")
+                .arg(plan.undo_to),
         };
+        let command = self.add_target(command);
 
         let mut warnings = accepted.warnings;
         if !accepted.note.is_empty() {
@@ -216,10 +213,10 @@ impl Action for PluginAction {
 
         Ok(Preview {
             title: format!("{} {name} in group {group}", request.verb),
-            terms: format!("{text} {} {}", plan.digest, self.target_flags()),
+            terms: format!("{text} {} {}", plan.digest, command.target_options()),
             text,
             warnings,
-            command: command + &self.target_flags(),
+            command: command.to_string(),
             back: link::plugin(name, group),
             plan: Some(plan),
             name_to_type: matches!(self.verb, Verb::Remove).then(|| name.clone()),

@@ -6,6 +6,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kctl_shared::suggestion::find_commands;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::go::NAME;
 use kctl_tests::wait::within;
@@ -21,21 +22,6 @@ use super::websockets::send;
 const REPEATS: usize = 3;
 /// Below a minute, because then `status` forgets an error even if its release still runs.
 const QUIET_WITHIN: Duration = Duration::from_secs(40);
-/// The words after `kctl` that mark a suggested command, as opposed to a sentence about kctl.
-const SUBCOMMANDS: [&str; 12] = [
-    "apply",
-    "auth",
-    "cluster",
-    "config",
-    "diff",
-    "doctor",
-    "explain",
-    "group",
-    "node",
-    "operation",
-    "plugin",
-    "status",
-];
 
 #[derive(Debug, PartialEq)]
 struct Answer {
@@ -179,21 +165,7 @@ pub fn assert_commands_parse(text: &str) {
 
 /// The arguments of the kctl commands in a text.
 fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
-    const TERMINATORS: [&str; 8] = ["\n", ";", ", ", ". ", "  ", "`", ")", " &&"];
-    let phrases = text.split("kctl ").skip(1).map(|rest| {
-        let end = TERMINATORS
-            .iter()
-            .filter_map(|end| rest.find(end))
-            .min()
-            .unwrap_or(rest.len());
-        rest[..end].trim_end_matches(['.', ' '])
-    });
-    phrases.filter(|phrase| {
-        phrase
-            .split(' ')
-            .next()
-            .is_some_and(|word| SUBCOMMANDS.contains(&word))
-    })
+    find_commands(text).filter_map(|command| command.text.strip_prefix("kctl "))
 }
 
 #[test]

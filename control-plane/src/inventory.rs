@@ -20,9 +20,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::rollout::clones;
-use crate::rollout::detach::LEASE_MS;
 use crate::rollout::failed_starts::FailedStart;
 use crate::rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
+use crate::rollout::lease::LEASE_MS;
 use crate::state::ClusterState;
 
 /// Requests queued for one agent.

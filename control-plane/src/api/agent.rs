@@ -38,7 +38,7 @@ use super::Api;
 use super::entities::Chunks;
 use crate::access::{Caller, FORWARDED, caller};
 use crate::desired::node_spec;
-use crate::rollout::detach::LEASE_MS;
+use crate::rollout::lease::LEASE_MS;
 use crate::rollout::migrations::may_finish;
 use handshake::ConnectedAgent;
 

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_control_plane::rollout::detach::LEASE_MS;
+use kctl_control_plane::rollout::lease::LEASE_MS;
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use kctl_control_plane::state::operation::{Operation, Phase, StepKind, Verdict};

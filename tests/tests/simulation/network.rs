@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
-use kctl_control_plane::rollout::detach::LEASE_MS;
 use kctl_control_plane::rollout::ephemeral::Arrival;
 use kctl_control_plane::rollout::fleet::RejectReason;
+use kctl_control_plane::rollout::lease::LEASE_MS;
 use kctl_control_plane::state::Command;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{NodeSpec, NodeStatus};

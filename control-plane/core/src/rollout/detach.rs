@@ -28,8 +28,6 @@ use super::{PlanningRound, WaitingOn, limits, runbook, served, traffic};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
 
-pub use super::lease::LEASE_MS;
-
 /// Complete scans in sequence that must find nothing.
 const EMPTY_SCANS: u64 = 2;
 /// How often the removal may start over for a re-created entity, before it stops and reports that.

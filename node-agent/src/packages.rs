@@ -54,6 +54,7 @@ pub(crate) use disk::failed;
 use disk::make_dirs;
 pub use link_dir::Links;
 use luarocks::Luarocks;
+pub use slot::read_extras;
 use slot::{Note, TREE_LUA_DIR, modules_dir, slot_path};
 use tree::RockTree;
 
@@ -186,9 +187,7 @@ impl Packages {
 
     /// Modules beside the plugin's own directory.
     fn extras(&self, plugin: &PluginName, placement: &Placement) -> Vec<String> {
-        Note::read(&self.slot(plugin, placement))
-            .map(|note| note.extras)
-            .unwrap_or_default()
+        read_extras(&self.slot(plugin, placement))
     }
 
     /// The Lua root that Kong loads from.

@@ -61,6 +61,12 @@ impl Note {
     }
 }
 
+/// Lists the modules that the release in `slot` has beside the plugin's own directory. They are part
+/// of its digest.
+pub fn read_extras(slot: &Path) -> Vec<String> {
+    Note::read(slot).map(|note| note.extras).unwrap_or_default()
+}
+
 /// Whether the path of the slot alone identifies the method.
 fn has_no_options(method: &Method) -> bool {
     matches!(

@@ -11,8 +11,9 @@ use kctl_node_agent::gateway::identity::Identity;
 use kctl_node_agent::gateway::installation::resolve::{self, WorkerUser};
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::guarded::{self, Place};
+use kctl_node_agent::packages::read_extras;
 use kctl_node_agent::rights::Rights;
-use kctl_package::hash_tree;
+use kctl_package::hash_release;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
@@ -379,9 +380,9 @@ fn check_digest(directory: &Path, name: &str) -> Option<String> {
     }
     let digest: Digest = format!("sha256:{hex}").parse().ok()?;
     let plugin = PluginName::parse(name).ok()?;
-    match hash_tree(&real, &plugin) {
-        Ok((found, _)) if found == digest => None,
-        Ok((found, _)) => Some(format!("{} holds {found}", real.display())),
+    match hash_release(&real, &plugin, release, &read_extras(release)) {
+        Ok((found, ..)) if found == digest => None,
+        Ok((found, ..)) => Some(format!("{} holds {found}", real.display())),
         Err(error) => Some(format!("{}: {error}", real.display())),
     }
 }
@@ -427,6 +428,34 @@ fn find_old_style_sign(file: &Path, directory: &Path) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_digest_of_a_release_covers_its_packed_modules() {
+        let code = b"return {}".to_vec();
+        let files = vec![
+            ("handler.lua".to_owned(), code.clone()),
+            ("schema.lua".to_owned(), code.clone()),
+        ];
+        let package = kctl_package::Package::new(PluginName::parse("x").unwrap(), files.clone())
+            .unwrap()
+            .with_extras(vec![("acme.lua".to_owned(), code.clone())])
+            .unwrap();
+
+        let root = tempfile::tempdir().unwrap();
+        let slot = root.path().join("store/x").join(package.digest().hex());
+        let plugin_dir = slot.join("kong/plugins/x");
+        fs::create_dir_all(&plugin_dir).unwrap();
+        for (name, content) in files {
+            fs::write(plugin_dir.join(name), content).unwrap();
+        }
+        fs::write(slot.join("acme.lua"), code).unwrap();
+        let note = r#"{"method": "Store", "extras": ["acme.lua"]}"#;
+        fs::write(slot.join("release.json"), note).unwrap();
+        assert_eq!(check_digest(&plugin_dir, "x"), None);
+
+        fs::write(slot.join("acme.lua"), "return 1").unwrap();
+        assert!(check_digest(&plugin_dir, "x").is_some());
+    }
 
     #[test]
     fn plugins_for_kong_before_3_0_are_recognized() {

@@ -162,6 +162,7 @@ pub async fn start(
         version: package.version.clone(),
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
+        allow_shadow: options.allows_shadow(package.plugin.as_str()),
         // A dry run has no uploaded artifact from which the leader could read them.
         architectures: if dry_run {
             package

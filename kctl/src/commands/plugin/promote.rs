@@ -50,7 +50,9 @@ pub async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         print_contents("found", &package);
         let shadow_warnings = find_shadowed_modules(ctx, &source.group, &package).await?;
         // Such modules were allowed when the release was installed in the source group.
-        options.request.allow_shadow = !shadow_warnings.is_empty();
+        if !shadow_warnings.is_empty() {
+            options.allow_shadow.insert(name.to_owned());
+        }
         warn(
             check_source_group(ctx, &source)
                 .await?

@@ -137,12 +137,18 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     );
     write(cluster.temp(), "x-1.0.0/resty/http.lua", "return {}");
     run("plugin keygen").ok();
-    run("group set prod --signed-by kctl.pub").ok();
     run(PROMOTE).fails_with("PLUGIN_NOT_INSTALLED");
+
+    // In a batch, each plugin keeps its own `--allow-shadow`.
+    run("plugin install x-1.0.0 --all-nodes --set-nginx --allow-shadow").ok();
+    cluster
+        .install(&plugins::good(cluster.temp(), "plain", "1.0.0"))
+        .ok();
+    run("plugin promote x plain --from default --group prod --dry-run").ok();
 
     // The target group needs a signature, which can be made from the pulled release. The nginx
     // settings and `--allow-shadow` are promoted with the release.
-    run("plugin install x-1.0.0 --all-nodes --set-nginx --allow-shadow").ok();
+    run("group set prod --signed-by kctl.pub").ok();
     run("plugin promote x --from default --all-nodes").fails_with("both the source and the target");
     run(PROMOTE).fails_with("SIGNATURE_MISSING");
     assert_contains(&run("plugin pull x --file x.rock").ok(), "--allow-shadow");

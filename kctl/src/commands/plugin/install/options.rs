@@ -1,6 +1,6 @@
 //! Turns the options of an install into the request. They are checked before any source is read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
@@ -19,6 +19,8 @@ pub struct InstallOptions {
     /// By plugin: the value to send without `--set-nginx`. For other plugins, the group keeps its
     /// earlier choice.
     pub set_nginx: BTreeMap<String, bool>,
+    /// The plugins that may replace modules of Kong without `--allow-shadow`.
+    pub allow_shadow: BTreeSet<String>,
     pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
     pub flow: FlowArgs,
@@ -81,10 +83,16 @@ impl InstallOptions {
         Ok(Self {
             request,
             set_nginx: BTreeMap::new(),
+            allow_shadow: BTreeSet::new(),
             lint: LintPolicyArgs::default(),
             signature: None,
             flow,
         })
+    }
+
+    /// Whether the plugin may replace modules of Kong.
+    pub(super) fn allows_shadow(&self, plugin: &str) -> bool {
+        self.request.allow_shadow || self.allow_shadow.contains(plugin)
     }
 
     /// Whether the agents write the plugin's nginx settings. `None` keeps the group's choice.

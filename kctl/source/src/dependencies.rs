@@ -11,8 +11,8 @@ use std::path::Path;
 
 use kctl_package::{KnownKong, OtherRelease, Package, RockContents, rock};
 use kctl_rocks::{
-    Knowledge, KongRocks, LockedRock, Need, Provided, Provider, Requirement, RockVersion, Root,
-    Solution, Step, solve, split_name,
+    Knowledge, KongRocks, LockedRock, Need, NoSolution, Provided, Provider, Requirement,
+    RockVersion, Root, Solution, Step, solve, split_name,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -352,7 +352,7 @@ impl FetchedSources {
 
         'solve: loop {
             let solution = match solve(roots, &knowledge)
-                .map_err(|fault| self.explain_solver_error(fault, &knowledge))?
+                .map_err(|error| self.explain_solver_error(error, &knowledge))?
             {
                 Step::Done(solution) => solution,
                 Step::Fetch(Need { name, version }) => {
@@ -407,7 +407,11 @@ impl FetchedSources {
     }
 
     /// Names the lock, the dead server or the origin that may be the reason why there is no solution.
-    fn explain_solver_error(&self, fault: Fault, knowledge: &Knowledge) -> Fault {
+    fn explain_solver_error(&self, error: NoSolution, knowledge: &Knowledge) -> Fault {
+        let NoSolution {
+            fault,
+            needed_rocks,
+        } = error;
         match (&self.catalog.lock, self.catalog.servers.first_failure()) {
             (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => {
                 lock.mismatch_error(&fault.message)
@@ -424,7 +428,7 @@ impl FetchedSources {
                 match knowledge
                     .versions
                     .keys()
-                    .find(|name| is_reported_as_needed(name, &fault))
+                    .find(|name| needed_rocks.contains(*name))
                 {
                     Some(name) => self
                         .catalog
@@ -454,13 +458,6 @@ impl FetchedSources {
             "it has {name}, which this command does not need or finds on the nodes"
         )))
     }
-}
-
-/// Whether the solver's error is about this rock. The solver names it only in its message.
-fn is_reported_as_needed(name: &str, fault: &Fault) -> bool {
-    [' ', ',']
-        .iter()
-        .any(|end| fault.message.contains(&format!("needs {name}{end}")))
 }
 
 /// The needed rocks that neither the solver nor the command supplies.

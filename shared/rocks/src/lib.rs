@@ -16,5 +16,5 @@ pub use lock::{Lock, LockedDownload, LockedRock, LockedSource};
 pub use manifest::{MANIFESTS, MAX_MANIFEST, Manifest, RockFile};
 pub use provided::{KongRocks, Provided, Provider};
 pub use requirement::{Requirement, full_name, is_full_name, is_name, split_name};
-pub use solve::{Knowledge, Need, Root, Solution, Step, solve};
+pub use solve::{Knowledge, Need, NoSolution, Root, Solution, Step, solve};
 pub use version::RockVersion;

@@ -52,6 +52,14 @@ pub struct Need {
     pub version: RockVersion,
 }
 
+/// No choice of versions meets all requirements.
+#[derive(Clone, Debug)]
+pub struct NoSolution {
+    pub fault: Fault,
+    /// The rocks that `fault` lists as needed, as `NAME` or `USER/NAME`.
+    pub needed_rocks: BTreeSet<String>,
+}
+
 #[derive(Clone, Debug)]
 pub enum Step {
     Fetch(Need),
@@ -70,7 +78,7 @@ pub struct Solution {
 ///
 /// # Errors
 /// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if one of them has no version.
-pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
+pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, NoSolution> {
     let problem = Problem::new(roots, known);
     match pubgrub::resolve(&problem, ROOT_PACKAGE.to_owned(), 0_usize) {
         Ok(chosen) => {

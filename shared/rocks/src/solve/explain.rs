@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use pubgrub::{DerivationTree, External, Ranges};
 
-use super::Problem;
+use super::{NoSolution, Problem};
 use crate::Requirement;
 
 /// A proof may go through every version of a rock; the newest ones explain it.
@@ -24,18 +24,22 @@ enum Reason {
     /// No server has a version that a requirement admits.
     Missing {
         line: String,
+        requirement: Requirement,
         /// `NAME@VERSION` of a development version that would match.
         development_version: Option<String>,
     },
     /// A requirement contradicts a rock on the nodes, or another requirement.
-    Conflict { line: String, rock: String },
+    Conflict {
+        line: String,
+        requirement: Requirement,
+    },
 }
 
 impl Reason {
     fn conflict(line: String, requirement: &Requirement) -> Self {
         Self::Conflict {
             line,
-            rock: requirement.name.clone(),
+            requirement: requirement.clone(),
         }
     }
 }
@@ -46,11 +50,19 @@ struct Demand<'a> {
     requirement: &'a Requirement,
 }
 
-pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> Fault {
+pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> NoSolution {
     let reasons = collect_reasons(problem, &find_involved_versions(proof));
     let mut lines: Vec<&str> = Vec::new();
-    for Reason::Missing { line, .. } | Reason::Conflict { line, .. } in &reasons {
+    let mut needed_rocks = BTreeSet::new();
+    for Reason::Missing {
+        line, requirement, ..
+    }
+    | Reason::Conflict { line, requirement } in &reasons
+    {
         if !lines.contains(&line.as_str()) {
+            if lines.len() < MAX_REASONS {
+                needed_rocks.insert(requirement.full_name());
+            }
             lines.push(line);
         }
     }
@@ -70,8 +82,9 @@ pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> Fault {
             format!("a dependency is missing:{lines}{more}"),
         )
     };
-    match reasons.first() {
-        Some(Reason::Conflict { rock, .. }) => {
+    let fault = match reasons.first() {
+        Some(Reason::Conflict { requirement, .. }) => {
+            let rock = &requirement.name;
             let message = format!("the dependencies conflict:{lines}{more}");
             Fault::new(Code::DEPENDENCY_CONFLICT, message).hint(format!(
                 "install another version of the plugin; \
@@ -88,6 +101,10 @@ pub(super) fn explain_failure(problem: &Problem<'_>, proof: &Proof) -> Fault {
             "add its server with another --rocks-server; \
              or, if the nodes have it, add --provided NAME",
         ),
+    };
+    NoSolution {
+        fault,
+        needed_rocks,
     }
 }
 
@@ -231,6 +248,7 @@ fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str)
         .map(|(rock, version)| format!("{rock}@{version}"));
     Reason::Missing {
         line: format!("{line}, {availability}"),
+        requirement: requirement.clone(),
         development_version,
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_rocks::{Knowledge, Requirement, RockVersion, Root, Step, solve};
+use kctl_rocks::{Knowledge, NoSolution, Requirement, RockVersion, Root, Step, solve};
 use proptest::prelude::*;
 
 const ROCKS: usize = 4;
@@ -81,7 +81,8 @@ proptest! {
                 prop_assert!(solution.versions.keys().eq(solution.needed[0].keys()));
             }
             Ok(Step::Fetch(need)) => prop_assert!(false, "{need}"),
-            Err(fault) => {
+            Err(NoSolution { fault, needed_rocks }) => {
+                prop_assert!(!needed_rocks.is_empty(), "{fault}");
                 prop_assert!(!has_solution(&root, &catalog), "{fault}");
                 prop_assert!(fault.message.contains("\n    plugin "), "{fault}");
             }

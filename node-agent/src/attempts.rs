@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use crate::gateway::{Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, ReleaseRef};
+use kctl_shared::spec::{Failure, Grant, PreflightCheck, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,9 @@ struct Attempt {
     /// A preflight has passed under this grant.
     #[serde(skip)]
     has_passed_under_grant: bool,
+    /// The check that each release really passed under this grant.
+    #[serde(skip)]
+    checks: BTreeMap<ReleaseRef, PreflightCheck>,
     /// Why the last try has to be repeated.
     #[serde(skip)]
     waiting: Option<Failure>,
@@ -319,6 +322,32 @@ impl Attempts {
             attempt.has_passed_under_grant = true;
             attempt.shared = Some(shared.clone());
         }
+    }
+
+    /// Records which check a passed preflight of `wanted` really ran. Only the status uses this.
+    pub fn record_check(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: &WantedPlugins,
+        check: PreflightCheck,
+    ) {
+        for (plugin, grant) in plugins {
+            if let Some(release) = wanted.listed.get(plugin) {
+                self.entry(plugin, *grant)
+                    .checks
+                    .insert(release.clone(), check);
+            }
+        }
+    }
+
+    /// The check that `release` passed under this grant.
+    pub fn passed_check(
+        &self,
+        plugin: &PluginName,
+        grant: Grant,
+        release: &ReleaseRef,
+    ) -> Option<PreflightCheck> {
+        self.get(plugin, grant)?.checks.get(release).copied()
     }
 
     /// Records that a preflight of this plugin alone has passed.

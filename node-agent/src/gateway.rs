@@ -40,7 +40,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, Purpose, Shipped, StepWord};
+use kctl_shared::spec::{
+    Entity, Failure, KongFacts, LatePlane, PreflightCheck, Purpose, Shipped, StepWord,
+};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
@@ -259,7 +261,7 @@ pub trait Runtime: Send + Sync {
 #[async_trait]
 pub trait Changes: Send + Sync {
     /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations that `plugins` have in Kong
-    /// against the schemas of their new releases. The running Kong does not change.
+    /// against the schemas of their new releases. The running Kong does not change. Returns the check that ran.
     ///
     /// # Errors
     /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`, `CONFIG_BREAKS`,
@@ -269,7 +271,7 @@ pub trait Changes: Send + Sync {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugins: &ConfigChecks,
-    ) -> Result<(), Failure>;
+    ) -> Result<PreflightCheck, Failure>;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
     async fn preflight_start(
@@ -277,7 +279,7 @@ pub trait Changes: Send + Sync {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugin: &PluginName,
-    ) -> Result<(), Failure>;
+    ) -> Result<PreflightCheck, Failure>;
 
     /// While Kong is down: tests a change of `plugin`, and makes Kong's next start load `wanted`.
     ///

@@ -45,7 +45,7 @@ pub use kong_role::KongRole;
 pub use purpose::Purpose;
 pub use runtime::{Architecture, DUMP, Runtime};
 pub use shipped::{KongRocks, Shipped};
-pub use status::{Entity, EntityReport, FoundPlugin, NodeStatus, PluginStatus};
+pub use status::{Entity, EntityReport, FoundPlugin, NodeStatus, PluginStatus, PreflightCheck};
 pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one

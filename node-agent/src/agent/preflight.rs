@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, Purpose};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, PreflightCheck, Purpose};
 
 use super::{Agent, is_transient};
 use crate::action::join_names;
@@ -38,7 +38,7 @@ impl Agent {
                     && preflight::is_inconclusive(&failure.code) =>
             {
                 tracing::warn!(%failure, "going back without a preflight");
-                Ok(())
+                Ok(PreflightCheck::Skipped)
             }
             verdict => verdict,
         };
@@ -46,11 +46,12 @@ impl Agent {
 
         match outcome {
             // Not durable: after a power loss the preflight runs again.
-            Ok(()) => self.ledger.remember(|record| {
+            Ok(check) => self.ledger.remember(|record| {
                 if observed.proof_holds {
                     pass_running_releases(&mut record.attempts, plugins, spec, observed);
                 }
                 record.attempts.pass_all(plugins, &wanted, how);
+                record.attempts.record_check(plugins, &wanted, check);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
             Err(failure) => {
@@ -76,7 +77,7 @@ impl Agent {
         how: Preflight,
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         wanted.link_dir = self.link(wanted, Links::Tried)?;
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
@@ -109,7 +110,7 @@ impl Agent {
             .preflight(&wanted, Preflight::Parse, &ConfigChecks::new())
             .await;
         delete_link_dir(&wanted);
-        outcome.map_err(|failure| {
+        outcome.map(drop).map_err(|failure| {
             if preflight::is_inconclusive(&failure.code) {
                 return failure;
             }

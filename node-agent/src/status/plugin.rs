@@ -104,6 +104,9 @@ impl PluginReport<'_> {
             stage,
             loaded: loaded.cloned(),
             preflighted: preflighted.cloned(),
+            preflight_check: preflighted
+                .and_then(|release| attempts.passed_check(plugin, spec.grant, release))
+                .unwrap_or_default(),
             word: self.choose_word(stage),
             failure: self.failure().cloned(),
             waiting: self

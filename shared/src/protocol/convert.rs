@@ -262,7 +262,10 @@ message!(LatePlane {
 });
 
 message! {
-    PluginStatus { grant, stage, loaded, staged, preflighted, word, failure, waiting, old_workers }
+    PluginStatus {
+        grant, stage, loaded, staged, preflighted, preflight_check, word, failure, waiting,
+        old_workers,
+    }
     to_wire(status) { plugin: String::new() }
     from_wire(proto) {}
 }

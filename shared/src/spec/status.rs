@@ -17,6 +17,7 @@ use crate::method::Method;
 use crate::name::PluginName;
 use crate::operation_id::OperationId;
 use crate::traffic::TrafficReport;
+use crate::word_enum;
 
 /// The state that the agent last proved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -78,6 +79,29 @@ pub struct FoundPlugin {
     pub set_nginx: bool,
 }
 
+word_enum! {
+    /// The check that a passed preflight really ran. It may differ from the requested one: a node
+    /// may lack the memory or the licence for a scratch Kong, or start one because parsing failed.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum PreflightCheck {
+        /// No preflight has passed, or the agent is too old to say which.
+        #[default]
+        Unknown = "",
+        /// No check could run.
+        Skipped = "skipped",
+        /// `kong config parse` loaded the plugins. It runs no `init_worker`.
+        Parsed = "parsed",
+        /// A scratch Kong started with the plugins.
+        Booted = "booted",
+    }
+}
+
+impl PreflightCheck {
+    fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}
+
 /// The proven state of one managed plugin on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginStatus {
@@ -90,6 +114,9 @@ pub struct PluginStatus {
     pub staged: BTreeSet<ReleaseRef>,
     /// The release that passed the preflight under this grant.
     pub preflighted: Option<ReleaseRef>,
+    /// The check that `preflighted` passed.
+    #[serde(default, skip_serializing_if = "PreflightCheck::is_unknown")]
+    pub preflight_check: PreflightCheck,
     /// What the agent is doing with the plugin.
     pub word: StepWord,
     /// Set when the agent gave up on this grant. The node is back in its former state unless the message says

@@ -15,7 +15,7 @@ use kctl_node_agent::gateway::{
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, LatePlane, StepWord};
+use kctl_shared::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use rand::RngExt as _;
 
 use crate::node::{Conf, Node};
@@ -166,12 +166,12 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         _: Preflight,
         _: &ConfigChecks,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         self.pause(20..150).await;
         if !self.with_node(|node| node.passes_preflight(wanted)) {
             return Err(Failure::new(Code::PREFLIGHT_FAILED, "files are missing"));
         }
-        Ok(())
+        Ok(PreflightCheck::Parsed)
     }
 
     async fn preflight_start(
@@ -179,7 +179,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         how: Preflight,
         _: &PluginName,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         self.preflight(wanted, how, &ConfigChecks::new()).await
     }
 

@@ -25,7 +25,7 @@ mod without_spec;
 use async_trait::async_trait;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 
 use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
@@ -40,7 +40,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugins: &ConfigChecks,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         self.unless_stopping(self.run_preflight(wanted, mode, plugins).await)
             .await
     }
@@ -50,10 +50,10 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugin: &PluginName,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         self.preflight_for_next_start(wanted, plugin, mode)
             .await
-            .map(drop)
+            .map(|start| start.check)
     }
 
     async fn arrange_start(
@@ -64,19 +64,19 @@ impl Changes for Kong {
         let prepared = self.read_prepared().ok();
         self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
-            let (environment, other_plugins_failure) = self
+            let start = self
                 .preflight_for_next_start(wanted, plugin, Preflight::Parse)
                 .await?;
             let cli = self.cli(None)?;
             let (_, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
             let obstacle = match self
-                .migrate_up(&[plugin], &edited, &cli, &environment)
+                .migrate_up(&[plugin], &edited, &cli, &start.environment)
                 .await
             {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
                 Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
                 Err(failure) => return Err(failure),
-                Ok(()) => other_plugins_failure,
+                Ok(()) => start.other_plugins_failure,
             };
             *self.start_obstacle.lock() = obstacle;
         }

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 
 pub use self::existing_configs::{ExistingConfigs, HiddenFields};
 use self::parse::ParseOutcome;
@@ -50,21 +50,26 @@ pub const MEMORY: u64 = 160 * MIB;
 
 /// How thoroughly a list that passed was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Checked {
-    /// Every required check ran.
-    Fully,
-    /// A required boot check could not run. The failure is a warning that says why.
-    ByParsing(Failure),
+pub struct Checked {
+    pub check: PreflightCheck,
+    /// Says why a required boot check could not run.
+    warning: Option<Failure>,
 }
 
 impl Checked {
+    const BOOTED: Self = Self {
+        check: PreflightCheck::Booted,
+        warning: None,
+    };
+    const PARSED: Self = Self {
+        check: PreflightCheck::Parsed,
+        warning: None,
+    };
+
     /// The warning about skipped checks, if there were any.
     // RENAME: into_warning
     pub fn gap(self) -> Option<Failure> {
-        match self {
-            Self::Fully => None,
-            Self::ByParsing(warning) => Some(warning),
-        }
+        self.warning
     }
 }
 
@@ -188,7 +193,7 @@ impl Trial<'_> {
         if self.dialect.trials == PreflightSupport::BootOnDatabase {
             // This Kong is too old to have `kong config parse`.
             self.boot(&settings).await?;
-            return Ok(Checked::Fully);
+            return Ok(Checked::BOOTED);
         }
 
         match self.choose_order(&settings) {
@@ -227,7 +232,7 @@ impl Trial<'_> {
                 .await;
         }
         if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
-            return Ok(Checked::Fully);
+            return Ok(Checked::PARSED);
         }
         if memory::available() <= self.memory {
             return self
@@ -241,7 +246,7 @@ impl Trial<'_> {
 
     async fn boot_first(&self, settings: &Settings) -> Result<Checked, Failure> {
         let Err(failure) = self.boot(settings).await else {
-            return Ok(Checked::Fully);
+            return Ok(Checked::BOOTED);
         };
         if self.how == Preflight::Boot && !is_missing_licence(&failure) {
             // No result of the parse check could change this verdict.
@@ -288,8 +293,8 @@ impl Trial<'_> {
         boot_result: Result<(), Failure>,
     ) -> Result<Checked, Failure> {
         match boot_result {
-            Ok(()) => Ok(Checked::Fully),
-            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::Fully),
+            Ok(()) => Ok(Checked::BOOTED),
+            Err(failure) if self.is_tolerated(&failure, &parsed) => Ok(Checked::PARSED),
             Err(failure) if is_missing_licence(&failure) => {
                 self.decide_without_boot(settings, parsed, missing_licence())
                     .await

@@ -11,7 +11,7 @@ use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
-use crate::spec::{KongRole, KongState, Purpose, Stage, StepWord};
+use crate::spec::{KongRole, KongState, PreflightCheck, Purpose, Stage, StepWord};
 
 /// A domain value whose protobuf form has the type `P`.
 pub(super) trait Wire<P>: Sized {
@@ -136,6 +136,7 @@ scalars! {
     NodeId as String: ToString::to_string, |text| NodeId::parse(&text).map_err(|e| bad_message("node id", e.message));
     OperationId as String: ToString::to_string, |text| Ok(OperationId::new(text));
     PluginName as String: ToString::to_string, |text| PluginName::parse(&text).map_err(|e| bad_message("plugin name", e.message));
+    PreflightCheck as String: ToString::to_string, |text| Ok(PreflightCheck::parse(&text).unwrap_or_default());
     Purpose as String: ToString::to_string, |text| Ok(Purpose::parse(&text).unwrap_or_default());
     Stage as String: ToString::to_string, |text| Stage::parse(&text).ok_or_else(|| bad_message("stage", text));
     StepWord as String: ToString::to_string, |text| Ok(StepWord::parse(&text).unwrap_or_default());

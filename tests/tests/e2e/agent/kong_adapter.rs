@@ -28,12 +28,16 @@ use kctl_shared::spec::Failure;
 
 /// Runs the preflight in which Kong only parses its configuration and loads the plugins.
 async fn parse_preflight(kong: &Kong, wanted: &WantedPlugins) -> Result<(), Failure> {
-    kong.preflight(wanted, Preflight::Parse, NO_CONFIGS).await
+    kong.preflight(wanted, Preflight::Parse, NO_CONFIGS)
+        .await
+        .map(drop)
 }
 
 /// Runs the preflight that starts a scratch Kong: a second Kong in a temporary prefix.
 async fn boot_preflight(kong: &Kong, wanted: &WantedPlugins) -> Result<(), Failure> {
-    kong.preflight(wanted, Preflight::Boot, NO_CONFIGS).await
+    kong.preflight(wanted, Preflight::Boot, NO_CONFIGS)
+        .await
+        .map(drop)
 }
 
 /// For a preflight that checks no configurations.

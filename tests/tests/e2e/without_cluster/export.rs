@@ -157,12 +157,14 @@ fn a_failed_export_leaves_the_former_one_unchanged() {
         "lazy-1.0.0 --policy DEPENDENCY=warning --to out",
     )
     .ok();
-    export(
+    let output = export(
         root,
         &search_path,
         "late-1.0.0-init --preflight parse --to out",
-    )
-    .ok();
+    );
+    assert!(output.err.contains("✔ parsed "), "{output:?}");
+    assert!(!output.err.contains("in a scratch Kong"), "{output:?}");
+    output.ok();
     assert_eq!(
         fs::read_dir(root.join("out/kong/plugins")).unwrap().count(),
         1

@@ -15,7 +15,7 @@ use kctl_node_agent::gateway::{Changes as _, Credentials, Preflight, Runtime as 
 use kctl_package::{KnownKong, Package, module_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 use tempfile::TempDir;
 
 use super::Release;
@@ -150,7 +150,7 @@ impl LocalKong {
         })
     }
 
-    /// Loads a copy of the tree in a scratch Kong. Returns Kong's version, unless it cannot test.
+    /// Runs the preflight on a copy of the tree. Returns Kong's version, unless it cannot test.
     pub async fn test(
         &self,
         tree: &Tree<'_>,
@@ -176,7 +176,8 @@ impl LocalKong {
         } else {
             Preflight::Parse
         };
-        self.gateway
+        let check = self
+            .gateway
             .preflight(&WantedPlugins::default(), preflight, &Default::default())
             .await
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
@@ -187,7 +188,13 @@ impl LocalKong {
                 eprintln!("▲ {}", limit.message);
             }
         }
-        eprintln!("✔ loaded     in a scratch Kong {version}");
+        match check {
+            PreflightCheck::Booted => eprintln!("✔ loaded     in a scratch Kong {version}"),
+            PreflightCheck::Parsed => {
+                eprintln!("✔ parsed     with `kong config parse` of Kong {version}")
+            }
+            PreflightCheck::Skipped | PreflightCheck::Unknown => return Ok(None),
+        }
         Ok(Some(version.clone()))
     }
 

@@ -3,7 +3,7 @@
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::Kong;
@@ -11,8 +11,17 @@ use crate::gateway::process::start_environment;
 use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
 
+/// The result of a passed preflight for Kong's next start.
+pub(super) struct TestedStart {
+    pub check: PreflightCheck,
+    /// The environment in which the plugin loads.
+    pub environment: Environment,
+    /// Set if another plugin still keeps Kong from starting.
+    pub other_plugins_failure: Option<Failure>,
+}
+
 impl Kong {
-    /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads, and the error of any other plugin.
+    /// Tests `plugin` with the list of `wanted`.
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
     /// fails too, it is enough that the plugin loads beside Kong's own.
@@ -21,13 +30,17 @@ impl Kong {
         wanted: &WantedPlugins,
         plugin: &PluginName,
         mode: Preflight,
-    ) -> Result<(Environment, Option<Failure>), Failure> {
+    ) -> Result<TestedStart, Failure> {
         let dialect = self.detect_version().await?;
         let start_variables = start_environment::of_next_start(self.prefix());
         start_environment::check(&start_variables, wanted)?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
-            return Ok((Environment::new(), None));
+            return Ok(TestedStart {
+                check: PreflightCheck::Skipped,
+                environment: Environment::new(),
+                other_plugins_failure: None,
+            });
         }
 
         self.test_servers(wanted, &edited).await?;
@@ -50,8 +63,12 @@ impl Kong {
         };
         let failure = match whole_list.load(&edited).await {
             Ok(checked) => {
-                self.record_skipped_checks(checked);
-                return Ok((environment, None));
+                let check = self.record_skipped_checks(checked);
+                return Ok(TestedStart {
+                    check,
+                    environment,
+                    other_plugins_failure: None,
+                });
             }
             Err(failure) => failure,
         };
@@ -71,14 +88,15 @@ impl Kong {
             must_start: true,
             ..self.preflight_check(&cli, &environment, &directory, mode)
         };
-        self.record_skipped_checks(plugin_alone.load(&edited).await?);
+        let check = self.record_skipped_checks(plugin_alone.load(&edited).await?);
         let message = format!(
             "another plugin still keeps Kong from starting: {}",
             failure.message
         );
-        Ok((
+        Ok(TestedStart {
+            check,
             environment,
-            Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
-        ))
+            other_plugins_failure: Some(Failure::new(Code::NODE_ALREADY_BROKEN, message)),
+        })
     }
 }

@@ -12,7 +12,7 @@ use std::path::Path;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
@@ -36,7 +36,7 @@ impl Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         checks: &ConfigChecks,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         self.detect_version().await?;
         self.learn_running_schemas().await;
 
@@ -50,7 +50,7 @@ impl Kong {
 
         let result = self.test_with_existing_configs(wanted, mode, checks).await;
         let depends_on_schemas = match &result {
-            Ok(()) => self.has_kept_values(),
+            Ok(_) => self.has_kept_values(),
             Err(failure) => is_about_configs(&failure.code),
         };
         if depends_on_schemas {
@@ -85,7 +85,7 @@ impl Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         checks: &ConfigChecks,
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         let prepared = match self.read_prepared() {
             Ok(prepared) if !checks.is_empty() => prepared,
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
@@ -102,14 +102,14 @@ impl Kong {
         };
 
         // Go on without the configurations: the new release may be the fix for the Admin API.
-        self.test_in_scratch(wanted, mode, &[]).await?;
+        let check = self.test_in_scratch(wanted, mode, &[]).await?;
         let names: Vec<&str> = checks.keys().map(PluginName::as_str).collect();
         let message = format!(
             "{reason}, so the configurations of {} were not checked",
             names.join(", ")
         );
         *self.skipped_checks.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
-        Ok(())
+        Ok(check)
     }
 
     /// Whether the preflight may pass although reading the configurations ended with `failure`.
@@ -159,11 +159,11 @@ impl Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         existing_configs: &[ExistingConfigs],
-    ) -> Result<(), Failure> {
+    ) -> Result<PreflightCheck, Failure> {
         let dialect = self.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
-            return Ok(());
+            return Ok(PreflightCheck::Skipped);
         }
         self.test_servers(wanted, &edited).await?;
 
@@ -204,10 +204,7 @@ impl Kong {
         };
 
         match check.judge(&edited, &conf.text).await {
-            Ok(checked) => {
-                self.record_skipped_checks(checked);
-                Ok(())
-            }
+            Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // Unless Kong confirms an outage, the message is about a database of the plugin's own.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
                 Err(self.find_outage().await.unwrap_or(Failure {
@@ -263,8 +260,11 @@ impl Kong {
     }
 
     /// Records what a passed preflight could not check, for the node's status.
-    pub(super) fn record_skipped_checks(&self, checked: Checked) {
+    /// Returns the check that did run.
+    pub(super) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
+        let check = checked.check;
         *self.skipped_checks.lock() = checked.gap();
+        check
     }
 
     /// The settings of Kong's next start that are not in kong.conf: those that only the prepared

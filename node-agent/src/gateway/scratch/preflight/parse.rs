@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, PreflightCheck};
 use serde_json::json;
 
 use super::settings::Settings;
@@ -129,6 +129,10 @@ impl Trial<'_> {
             parsed = self.parse(&lua_only).await?;
         }
 
+        let check = match parsed {
+            ParseOutcome::Passed | ParseOutcome::ConfigsRejected(_) => PreflightCheck::Parsed,
+            ParseOutcome::PluginsRejected(_) => PreflightCheck::Skipped,
+        };
         let parse_only =
             "checked the plugins only with `kong config parse`, which runs no `init_worker`";
         let coverage = match parsed {
@@ -147,10 +151,11 @@ impl Trial<'_> {
             }
         };
         let message = format!("{}, so kctl {coverage}", obstacle.message);
-        Ok(Checked::ByParsing(Failure {
+        let warning = Some(Failure {
             message,
             ..obstacle
-        }))
+        });
+        Ok(Checked { check, warning })
     }
 }
 

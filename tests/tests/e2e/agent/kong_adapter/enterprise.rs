@@ -94,7 +94,7 @@ async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
             ],
         )]);
         let verdict = kong.preflight(&upgrade, Preflight::Boot, &plugins).await;
-        assert_eq!(verdict.map_err(|failure| failure.code), expected);
+        assert_eq!(verdict.map(drop).map_err(|failure| failure.code), expected);
     }
 
     let limits = kong.observe().await.limits;

@@ -3,6 +3,7 @@
 use std::fs;
 
 use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_shared::spec::PreflightCheck;
 
 use super::NO_CONFIGS;
 use crate::fixtures::node::{Node, SCHEMA, enact, handler, without};
@@ -35,8 +36,11 @@ async fn plugins_in_the_working_directory_stay_loaded_during_changes() {
 
     let wanted = node.write_plugin("hello", "1.0.0", "");
     let no_plugin = without("hello");
-    for mode in [Preflight::Parse, Preflight::Boot] {
-        assert_eq!(kong.preflight(&wanted, mode, NO_CONFIGS).await, Ok(()));
+    for (mode, check) in [
+        (Preflight::Parse, PreflightCheck::Parsed),
+        (Preflight::Boot, PreflightCheck::Booted),
+    ] {
+        assert_eq!(kong.preflight(&wanted, mode, NO_CONFIGS).await, Ok(check));
     }
     enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert!(node.has_loaded("hello"));

@@ -13,6 +13,7 @@ use kctl_node_agent::gateway::kong::{Kong, KongConfig, Limits};
 use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _, WantedPlugins};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
+use kctl_shared::spec::PreflightCheck;
 use kctl_tests::{skip, until};
 
 use super::{NO_CONFIGS, boot_preflight};
@@ -231,9 +232,9 @@ async fn without_enough_memory_the_preflight_only_parses_and_the_node_reports_it
         },
     );
 
-    boot_preflight(&kong, &node.write_plugin("hello", "1.0.0", ""))
-        .await
-        .unwrap();
+    let wanted = node.write_plugin("hello", "1.0.0", "");
+    let check = kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await;
+    assert_eq!(check, Ok(PreflightCheck::Parsed));
     let limits = kong.observe().await.limits;
     assert!(
         limits

@@ -80,12 +80,21 @@ fn configure_generator() -> tonic_prost_build::Builder {
     for field in [
         ".kctl.v1.NodeView.plugins_setting",
         ".kctl.v1.NodeView.plugins_origin",
+        ".kctl.v1.StepView.checked",
     ] {
         config = config.field_attribute(
             field,
             "#[serde(default, skip_serializing_if = \"String::is_empty\")]",
         );
     }
+    for field in [".kctl.v1.Condition.facts", ".kctl.v1.NodePluginView.facts"] {
+        config = config.field_attribute(
+            field,
+            "#[serde(default, skip_serializing_if = \"Option::is_none\")]",
+        );
+    }
+    // The status has one of these for each plugin on each node, and few have facts.
+    config = config.boxed(".kctl.v1.NodePluginView.facts");
     for field in TIMESTAMP_FIELDS {
         config =
             config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");

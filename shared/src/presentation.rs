@@ -12,6 +12,7 @@
 
 pub mod attention;
 pub mod evidence;
+mod older_releases;
 pub mod operation_log;
 pub mod plural;
 pub mod preview;

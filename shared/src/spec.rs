@@ -13,6 +13,7 @@
 mod config_home;
 pub mod configs;
 mod desired;
+mod failure;
 mod kong_facts;
 mod kong_role;
 pub mod method;
@@ -31,15 +32,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codes::Code;
 use crate::digest::Digest;
-use crate::fault::Fault;
 use crate::method::Method;
 use crate::nginx::NginxSetting;
 use crate::word_enum;
 
 pub use config_home::ConfigHome;
 pub use desired::{EntityTask, HoldSpec, NodeSpec, PluginSpec, SignaturePolicy};
+pub use failure::{Failure, FailureFacts};
 pub use kong_facts::{KongFacts, KongState, LatePlane, LostPlane, PostedConfig};
 pub use kong_role::KongRole;
 pub use purpose::Purpose;
@@ -140,28 +140,5 @@ word_enum! {
         Installed = "Installed",
         /// Listed in `plugins` and proven loaded by the running workers.
         Enabled = "Enabled",
-    }
-}
-
-/// A stable code and an error message, where possible that of Kong or the system.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{code}: {message}")]
-pub struct Failure {
-    pub code: Code,
-    pub message: String,
-}
-
-impl Failure {
-    pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self {
-            code,
-            message: message.into(),
-        }
-    }
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        Self::new(fault.code, fault.message)
     }
 }

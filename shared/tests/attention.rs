@@ -1,15 +1,18 @@
 //! The list of problems that `kctl status`, `kctl doctor` and the dashboard show.
 
 use kctl_shared::attention::{by_hand, found, list};
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{
     ClusterView, Condition, FoundPluginView, HoldView, MemberView, NodeView, OperationView,
-    PluginView, StatusView, WaitingOn,
+    PluginView, ProblemFacts, StatusView, WaitingOn,
 };
+use kctl_shared::spec::Failure;
 
 fn node(id: &str, state: &str, conditions: &[(&str, &str)]) -> NodeView {
     let condition = |(code, message): &(&str, &str)| Condition {
         code: (*code).into(),
         message: (*message).into(),
+        facts: None,
     };
     NodeView {
         id: id.into(),
@@ -185,4 +188,37 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
     assert_eq!(stamp.loaded, 1);
     assert_eq!(stamp.versions.len(), 2);
     assert_eq!(stamp.adopt(), "kctl node adopt a stamp");
+}
+
+#[test]
+fn a_fix_follows_from_the_facts_whatever_the_message_says() {
+    let in_use = Failure::new(Code::IN_USE_NOT_ENABLED, "other words").with_plugins(["stamp"]);
+    let upgrade =
+        Failure::new(Code::VERSION_SKEW, "other words").with_kong_on_disk("3.10.0".into());
+    let harm = Condition {
+        code: Code::ERRORS_ROSE.into(),
+        message: "other words; try an undo".into(),
+        facts: Some(ProblemFacts {
+            symptom: "other words".into(),
+            undo_command: "kctl config undo".into(),
+            ..ProblemFacts::default()
+        }),
+    };
+
+    for (condition, fix) in [
+        (in_use.into(), "DIRECTORY-OF-stamp"),
+        (upgrade.into(), "--kong 3.10.0"),
+        (harm, "kctl config undo"),
+    ] {
+        let view = StatusView {
+            nodes: vec![NodeView {
+                conditions: vec![condition],
+                ..node("a", "Live", &[])
+            }],
+            ..StatusView::default()
+        };
+        let entry = &list(&view)[0];
+        assert_eq!(entry.message, "other words");
+        assert!(entry.fix.contains(fix), "{entry:?}");
+    }
 }

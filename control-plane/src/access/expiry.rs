@@ -78,6 +78,7 @@ fn expiry_warning(code: Code, subject: &str, validity: Validity, now: Timestamp)
     Condition {
         code: code.into(),
         message: format!("{subject} {}", validity.ending(now)),
+        facts: None,
     }
 }
 

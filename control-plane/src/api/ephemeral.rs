@@ -171,7 +171,7 @@ impl Api {
         // The same credentials that get the group's plugins may report that they do not load.
         let (spec, _) = self.spec_to_boot(&boot).await?;
 
-        let pb::Failure { code, message } = request.failure.unwrap_or_default();
+        let pb::Failure { code, message, .. } = request.failure.unwrap_or_default();
         let start = FailedStart {
             group: GroupName::parse(&boot.group)?,
             kong_version: sanitize(kong_numbers(&request.kong_version)),

@@ -96,6 +96,7 @@ pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condi
             conditions.push(Condition {
                 code: fault.code.into(),
                 message: fault.message,
+                facts: None,
             });
         }
     }
@@ -121,5 +122,6 @@ fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<
             "the sealing key {new_id} is not in use yet; members that do not have it first: {}",
             names(&members_behind)
         ),
+        facts: None,
     })
 }

@@ -222,6 +222,7 @@ pub fn view() -> StatusView {
     lost.conditions.push(Condition {
         code: "DRIFT".into(),
         message: "kong.conf cannot be parsed".into(),
+        facts: None,
     });
     let view = StatusView {
         cluster: Some(ClusterView {

@@ -105,6 +105,7 @@ async fn markup_in_names_is_escaped() {
     view.nodes[0].conditions.push(Condition {
         code: hostile.into(),
         message: hostile.into(),
+        facts: None,
     });
     view.attention = attention::list(&view);
     view.attention[0].fix = format!("kctl node hold {hostile}");
@@ -249,6 +250,7 @@ fn large_fleet() -> StatusView {
             vec![Condition {
                 code: code.into(),
                 message,
+                facts: None,
             }]
         };
         node.conditions = match n {

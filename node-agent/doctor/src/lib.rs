@@ -174,11 +174,8 @@ impl Finding {
     /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
     #[must_use]
     pub fn because(self, failure: &Failure) -> Self {
-        match failure
-            .message
-            .split_once(kctl_node_agent::gateway::logs::kong_messages::SAID)
-        {
-            Some((_, words)) => self.says(words),
+        match kctl_node_agent::gateway::logs::kong_messages::find_quotation(&failure.message) {
+            Some(words) => self.says(words),
             None => self.detail(&failure.message),
         }
     }

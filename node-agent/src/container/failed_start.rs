@@ -133,6 +133,7 @@ async fn report_culprit(config: &Config, prepared: &Prepared, stderr: &Stderr, c
         failure: Some(pb::Failure {
             code: code.into(),
             message: quote(&message),
+            facts: None,
         }),
         plugin,
     };

@@ -64,7 +64,7 @@ fn check_used_are_in_conf(
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
         missing.join(", ")
     );
-    Some(Failure::new(Code::IN_USE_NOT_ENABLED, message))
+    Some(Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing))
 }
 
 /// Whether Kong has loaded a plugin that its prepared list does not name. Then `bundled` must have
@@ -98,7 +98,7 @@ fn check_used_are_loaded(kong: &KongObservation) -> Option<Failure> {
         "{} is in use but not loaded: this node ignores all changes of plugin configurations",
         missing.join(", ")
     );
-    Some(Failure::new(Code::STALE_ITERATOR, message))
+    Some(Failure::new(Code::STALE_ITERATOR, message).with_plugins(missing))
 }
 
 fn check_conf_is_prepared(

@@ -163,6 +163,7 @@ impl CertificateReport {
         Some(Condition {
             code: code.into(),
             message,
+            facts: None,
         })
     }
 }

@@ -17,6 +17,7 @@ pub use find::{found, members};
 pub use remedy::group_flag;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
+/// Clients before 0.4.0 split the message here.
 // RENAME: UNDO_SEPARATOR
 pub const UNDO: &str = "; to undo the change: ";
 

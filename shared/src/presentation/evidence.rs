@@ -1,6 +1,7 @@
 //! Describes how an operation affected traffic, for the terminal and the dashboard: a table that
 //! compares the old release with the new one, and the summary of a rollback.
 
+use super::older_releases;
 use crate::codes::Code;
 use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
 use crate::proto::v1::{OperationView, TrafficView};
@@ -100,11 +101,7 @@ pub fn rolled_back(operation: &OperationView) -> Option<String> {
         "" => format!("kctl runs {plugin} on no node"),
         version => format!("the nodes run {plugin} {version}"),
     };
-    let rollback_reports_harm = !operation.checked.is_empty()
-        && operation
-            .steps_of(StepKind::Restore)
-            .any(|step| step.summary.ends_with(&operation.checked));
-    let harm = if rollback_reports_harm {
+    let harm = if is_checked_from_rollback(operation) {
         format!(" Meanwhile: {}.", operation.checked)
     } else {
         String::new()
@@ -112,6 +109,21 @@ pub fn rolled_back(operation: &OperationView) -> Option<String> {
     Some(format!(
         "Rolled back, everything is as before: {current_state}.{harm}"
     ))
+}
+
+/// Whether the operation's `checked` describes the harm until its rollback, and not an earlier wave.
+fn is_checked_from_rollback(operation: &OperationView) -> bool {
+    if operation.checked.is_empty() {
+        return false;
+    }
+    match operation
+        .steps
+        .iter()
+        .rfind(|step| !step.checked.is_empty())
+    {
+        Some(step) => step.name == StepKind::Restore,
+        None => older_releases::is_checked_from_rollback(operation),
+    }
 }
 
 /// Whether every node and every configuration is as before the operation.

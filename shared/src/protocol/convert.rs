@@ -25,9 +25,9 @@ use crate::name::PluginName;
 use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
-    Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, LatePlane,
-    LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, Purpose, ReleaseRef,
-    Runtime, SignaturePolicy,
+    Entity, EntityReport, EntityTask, Failure, FailureFacts, FoundPlugin, Grant, HoldSpec,
+    KongFacts, LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig,
+    Purpose, ReleaseRef, Runtime, SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -80,7 +80,26 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
 // Parts of both specs and statuses.
 
 message!(Grant { index, offset });
-message!(Failure { code, message });
+message! {
+    Failure { code, message }
+    to_wire(failure) { facts: failure.facts.as_deref().map(facts_to_wire) }
+    from_wire(proto) { facts: proto.facts.map(facts_from_wire) }
+}
+
+fn facts_to_wire(facts: &FailureFacts) -> pb::FailureFacts {
+    pb::FailureFacts {
+        plugins: facts.plugins.clone(),
+        kong_on_disk: facts.kong_on_disk.clone(),
+    }
+}
+
+fn facts_from_wire(facts: pb::FailureFacts) -> Box<FailureFacts> {
+    Box::new(FailureFacts {
+        plugins: facts.plugins,
+        kong_on_disk: facts.kong_on_disk,
+    })
+}
+
 entry!(RefusedEntity {
     id: String,
     why: Failure
@@ -217,11 +236,16 @@ fn condition_to_wire(condition: &Failure) -> pb::Condition {
     pb::Condition {
         code: condition.code.to_wire(),
         message: condition.message.clone(),
+        facts: condition.facts.as_deref().map(facts_to_wire),
     }
 }
 
 fn condition_from_wire(condition: pb::Condition) -> Failure {
-    Failure::new(Code::parse(&condition.code), condition.message)
+    Failure {
+        code: Code::parse(&condition.code),
+        message: condition.message,
+        facts: condition.facts.map(facts_from_wire),
+    }
 }
 
 message! {

@@ -358,6 +358,7 @@ mod tests {
             node.conditions.push(Condition {
                 code: code.into(),
                 message: format!("see {}.log", node.id),
+                facts: None,
             });
             waiting_on.push(WaitingOn {
                 node: node.id.clone(),

@@ -72,6 +72,11 @@ pub fn quote(message: &str) -> String {
     format!("{SAID}{message}")
 }
 
+/// Reverses [`quote`]: returns Kong's words, and whatever follows them in `message`.
+pub fn find_quotation(message: &str) -> Option<&str> {
+    message.split_once(SAID).map(|(_, quotation)| quotation)
+}
+
 /// The text after the last `Error: ` at the beginning of a line.
 fn after_error(text: &str) -> &str {
     match text.rsplit_once("\nError: ") {

@@ -7,14 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::remedy;
-use super::{AttentionItem, Remedy, Severity, UNDO};
+use super::{AttentionItem, Remedy, Severity};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
 use crate::plural;
+use crate::presentation::older_releases;
 use crate::proto::v1::{
-    ClusterView, GroupView, NodeView, OperationView, PluginErrorView, PluginView, StatusView,
-    WaitingOn,
+    ClusterView, GroupView, NodeView, OperationView, PluginErrorView, PluginView, ProblemFacts,
+    StatusView, WaitingOn,
 };
 use crate::suggestion::SuggestedCommand;
 
@@ -350,16 +351,26 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
         if is_informational(&code) || is_plugin_error {
             continue;
         }
-        let (message, remedy) = match condition.message.split_once(UNDO) {
-            Some((message, undo)) => (message, undo.into()),
-            None => (
-                condition.message.as_str(),
-                remedy::for_condition(plugins, node, &code, &condition.message),
-            ),
-        };
-        items.push(condition_item(code, message, remedy));
+        let facts = read_facts(condition.facts.as_ref(), &code, &condition.message);
+        if facts.undo_command.is_empty() {
+            let remedy = remedy::for_condition(plugins, node, &code, &facts);
+            items.push(condition_item(code, &condition.message, remedy));
+        } else {
+            items.push(condition_item(
+                code,
+                &facts.symptom,
+                facts.undo_command.into(),
+            ));
+        }
     }
     items
+}
+
+/// The facts that came with a problem, or else those in the message of an older release.
+fn read_facts(facts: Option<&ProblemFacts>, code: &Code, message: &str) -> ProblemFacts {
+    facts
+        .cloned()
+        .unwrap_or_else(|| older_releases::parse_facts(code, message))
 }
 
 /// Whether a condition is planned or merely a note, and so no problem.
@@ -387,7 +398,8 @@ fn find_plugin_failures(
             continue;
         }
         let code = Code::parse(&plugin.code);
-        let remedy = remedy::for_condition(plugins, node, &code, &plugin.message);
+        let facts = read_facts(plugin.facts.as_deref(), &code, &plugin.message);
+        let remedy = remedy::for_condition(plugins, node, &code, &facts);
         let message = format!("{}: {}", plugin.name, plugin.message);
         let item = condition_item(code, &message, remedy).with_subject(&plugin.name);
         items.push(item.with_detail(format!("state on the node: {}", plugin.state)));

@@ -4,7 +4,7 @@
 use super::Remedy;
 use crate::codes::{Code, Topic};
 use crate::node_state::NodeState;
-use crate::proto::v1::{FailedStartView, NodeView, PluginView};
+use crate::proto::v1::{FailedStartView, NodeView, PluginView, ProblemFacts};
 use crate::suggestion::SuggestedCommand;
 
 /// Finds and fixes most problems of a node.
@@ -112,19 +112,18 @@ pub fn for_condition(
     plugins: &[PluginView],
     node: &NodeView,
     code: &Code,
-    message: &str,
+    facts: &ProblemFacts,
 ) -> Remedy {
     match code {
-        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => for_plugin_in_use(plugins, node, message),
+        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => for_plugin_in_use(plugins, node, &facts.plugins),
         Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
         Code::KONG_DOWN => {
             "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF"
                 .into()
         }
-        // The message begins with the Kong on the node's disk.
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
             "do not restart or reload Kong yet; check the plugins: kctl plugin lint --installed --kong {}{}",
-            message.split(' ').nth(1).unwrap_or("VERSION"),
+            if facts.kong_on_disk.is_empty() { "VERSION" } else { &facts.kong_on_disk },
             group_flag(&node.group)
         )
         .into(),
@@ -179,17 +178,15 @@ fn has_fix_in_catalogue(code: &Code) -> bool {
 }
 
 /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
-fn for_plugin_in_use(plugins: &[PluginView], node: &NodeView, message: &str) -> Remedy {
-    let mut words = message.split(|c: char| c == ',' || c.is_whitespace());
-    let named = |plugin: &PluginView| words.clone().any(|word| word == plugin.name);
+fn for_plugin_in_use(plugins: &[PluginView], node: &NodeView, in_use: &[String]) -> Remedy {
     let managed_plugins: Vec<&str> = plugins
         .iter()
-        .filter(|p| p.group == node.group && named(p) && p.nodes_enabled > 0)
+        .filter(|p| p.group == node.group && in_use.contains(&p.name) && p.nodes_enabled > 0)
         .map(|p| p.name.as_str())
         .collect();
     let group = group_flag(&node.group);
-    match (managed_plugins.as_slice(), words.next()) {
-        ([], Some(name)) if !name.is_empty() => format!(
+    match (managed_plugins.as_slice(), in_use.first()) {
+        ([], Some(name)) => format!(
             "kctl plugin install DIRECTORY-OF-{name} --all-nodes{group}, or delete its configurations in Kong"
         )
         .into(),

@@ -10,6 +10,7 @@ use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::gateway::identity::{Clues, Identity, Source};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
+use kctl_node_agent::gateway::logs::kong_messages;
 use kctl_node_agent::gateway::process::{self, ProcessTree};
 use kctl_node_agent::gateway::{Changes as _, Credentials, Preflight, Runtime as _, WantedPlugins};
 use kctl_package::{KnownKong, Package, module_name};
@@ -201,10 +202,7 @@ impl LocalKong {
     /// Rewords the agent's preflight failure for an export, with paths relative to `lua_dir`.
     fn explain_failure(&self, failure: Failure, lua_dir: &Path) -> Fault {
         // The text before Kong's own message is advice for a node.
-        let reason = match failure.message.split_once("Kong said: ") {
-            Some((_, kong_message)) => kong_message,
-            None => &failure.message,
-        };
+        let reason = kong_messages::find_quotation(&failure.message).unwrap_or(&failure.message);
         let reason = reason.replace(&format!("{}/", lua_dir.display()), "");
         let hint = match failure.code {
             Code::INIT_WORKER_FAILED => {

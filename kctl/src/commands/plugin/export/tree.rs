@@ -107,7 +107,7 @@ impl<'a> Tree<'a> {
         let conf = KongConf::parse(text.as_bytes())
             .and_then(|conf| conf.edit(&change, &ManagedLuaPath::new(dir)))
             .and_then(|edited| KongConf::parse(&edited))
-            .map_err(|Failure { code, message }| {
+            .map_err(|Failure { code, message, .. }| {
                 Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
             })?;
         Ok(conf.to_map())

@@ -155,5 +155,5 @@ pub(crate) fn in_use_failure(
         .join(", ");
     let message =
         format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
-    Failure::new(Code::IN_USE_NOT_ENABLED, message)
+    Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing)
 }

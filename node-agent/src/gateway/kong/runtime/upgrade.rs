@@ -76,7 +76,7 @@ impl LastTest {
     }
 }
 
-/// The beginning of every warning. `kctl status` takes the version from its second word.
+/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second word.
 impl fmt::Display for Upgrade {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let running = self
@@ -101,11 +101,11 @@ impl Upgrade {
                 Code::VERSION_SKEW,
                 "the agent is testing whether it starts".to_owned(),
             ),
-            Some(Err(Failure { code, message })) if is_inconclusive(code) => (
+            Some(Err(Failure { code, message, .. })) if is_inconclusive(code) => (
                 Code::VERSION_SKEW,
                 format!("the agent cannot test whether it starts: {message}"),
             ),
-            Some(Err(Failure { code, message })) => {
+            Some(Err(Failure { code, message, .. })) => {
                 let cause = if *code == Code::CONF_REFUSED {
                     "settings"
                 } else {
@@ -117,7 +117,8 @@ impl Upgrade {
                 )
             }
         };
-        Some(Failure::new(code, format!("{self}, and {rest}")))
+        let warning = Failure::new(code, format!("{self}, and {rest}"));
+        Some(warning.with_kong_on_disk(self.on_disk.to_string()))
     }
 }
 

@@ -271,7 +271,7 @@ fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
         |name: &str| root.is_some_and(|root| root.has_untold(name, lists_bundled));
     used.iter()
         .filter(|name| !listed.contains(*name) && !is_loaded_implicitly(name))
-        .map(|name| report_not_enabled(facts, name))
+        .map(|name| report_not_enabled(facts, name, Some(describe_uses(facts, name))))
         .collect()
 }
 
@@ -307,11 +307,11 @@ fn describe_uses(facts: &Facts, name: &str) -> String {
     }
 }
 
-fn report_not_enabled(facts: &Facts, name: &str) -> Finding {
+/// `uses` describes the configurations that reference the plugin.
+fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Finding {
     let message = format!("{name} is in use but not enabled");
-    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message)
-        .about(name)
-        .detail(describe_uses(facts, name));
+    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
+    finding.details.extend(uses);
     if facts.is_running() {
         finding =
             finding.detail("Kong will NOT start again on this node, and it rejects every reload");
@@ -366,10 +366,7 @@ fn check_declarative_config(facts: &Facts) -> Option<Finding> {
         if facts.in_use().is_some_and(|used| used.contains(&name)) {
             return None;
         }
-        let mut finding = report_not_enabled(facts, &name).because(failure);
-        finding
-            .details
-            .retain(|d| !d.contains("configuration references it"));
+        let finding = report_not_enabled(facts, &name, None).because(failure);
         return Some(finding.detail("the declarative configuration refers to it"));
     }
     Some(

@@ -30,6 +30,7 @@ pub(crate) mod limits;
 pub mod migrations;
 mod next_start;
 mod node_lookup;
+mod older_releases;
 mod on_failure;
 mod rescue;
 pub mod runbook;
@@ -40,6 +41,7 @@ pub mod waves;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, NodeStatus, PluginStatus, Stage};
@@ -223,13 +225,32 @@ impl<'a> PlanningRound<'a> {
             .unwrap_or(self.now)
     }
 
-    fn advance_command(&self, summary: String, scanned: Option<Grant>) -> Command {
+    /// Leaves out a field of a command that members below feature level 5 would drop.
+    fn omit_below_level_five<T>(&self, field: Option<T>) -> Option<T> {
+        if self.state.feature_level < Level::FIVE {
+            return None;
+        }
+        field
+    }
+
+    /// `checked` says what the step has checked on traffic.
+    fn advance_command(
+        &self,
+        summary: String,
+        checked: Option<String>,
+        scanned: Option<Grant>,
+    ) -> Command {
+        let summary = match &checked {
+            Some(sentence) => summary + traffic::summary::SEPARATOR + sentence,
+            None => summary,
+        };
         let operation = self.operation.id.clone();
         let from = self.operation.cursor;
         Command::AdvanceCursor {
             operation,
             from,
             summary,
+            checked: self.omit_below_level_five(checked),
             scanned,
         }
     }
@@ -246,11 +267,12 @@ impl<'a> PlanningRound<'a> {
         }
     }
 
-    fn pause_command(&self, cause: PauseCause) -> Command {
+    fn pause_command(&self, cause: PauseCause, failed_node: Option<&NodeId>) -> Command {
         Command::Hold {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
             cause,
+            failed_node: self.omit_below_level_five(failed_node.cloned()),
         }
     }
 
@@ -363,11 +385,11 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
-        let summary =
-            barrier::summarize(self.operation, step) + &traffic::summary::format_suffix(self, step);
+        let summary = barrier::summarize(self.operation, step);
+        let checked = traffic::summary::describe_step(self, step);
         let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)
             .unwrap_or_default();
-        Some(self.advance_command(summary, Some(scanned)))
+        Some(self.advance_command(summary, checked, Some(scanned)))
     }
 
     /// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.

@@ -110,8 +110,9 @@ pub fn apply_by(
             operation,
             from,
             summary,
+            checked,
             scanned,
-        } => progress::advance(state, at, &operation, from, summary, scanned),
+        } => progress::advance(state, at, &operation, from, summary, checked, scanned),
         Command::Reroute {
             operation,
             from,
@@ -156,7 +157,8 @@ pub fn apply_by(
             operation,
             from,
             cause,
-        } => intervene::pause_by_policy(state, at, &operation, from, cause),
+            failed_node,
+        } => intervene::pause_by_policy(state, at, &operation, from, cause, failed_node),
         Command::Intervene {
             operation,
             request,

@@ -89,7 +89,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         } else {
             "these data planes take their configuration from another group, which no longer has the plugin"
         };
-        return Some(round.advance_command(summary.into(), None));
+        return Some(round.advance_command(summary.into(), None, None));
     }
 
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
@@ -251,13 +251,13 @@ fn plan_detach_barrier(round: &mut PlanningRound<'_>, empty_since: Timestamp) ->
         {
             return round.wait(waiting);
         }
-        return Some(round.pause_command(cause));
+        return Some(round.pause_command(cause, None));
     }
     let summary = format!(
         "{} deleted, 0 references left (checked twice)",
         operation.entities.len()
     );
-    Some(round.advance_command(summary, None))
+    Some(round.advance_command(summary, None, None))
 }
 
 /// Returns the wait for a scan that began after the last node dropped the plugin, and found no entity.

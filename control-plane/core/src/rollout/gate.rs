@@ -51,7 +51,7 @@ pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 
     // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
     if let Some(cause) = operation.required_approval(cursor) {
-        return WaveGate::Closed(Some(round.pause_command(cause)));
+        return WaveGate::Closed(Some(round.pause_command(cause, None)));
     }
     WaveGate::Open
 }

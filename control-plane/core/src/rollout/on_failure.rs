@@ -22,18 +22,22 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
         let (node, failure) = step
             .failed_nodes()
             .min_by_key(|(_, failure)| failure.code == Code::NODE_DEADLINE)?;
-        let failure = attribute_to_node(node, failure);
-        return Some(pause_or_roll_back(round, reaction, failure));
+        return Some(pause_or_roll_back(
+            round,
+            reaction,
+            failure.clone(),
+            Some(node),
+        ));
     }
 
     let reaction = operation.policy.on_failure;
     if let Some(failure) = ephemeral::find_failure(round) {
-        return Some(pause_or_roll_back(round, reaction, failure));
+        return Some(pause_or_roll_back(round, reaction, failure, None));
     }
 
     let stall = find_stall(round, step)?;
     if reaction != OnFailure::Continue {
-        return Some(pause_or_roll_back(round, reaction, stall));
+        return Some(pause_or_roll_back(round, reaction, stall, None));
     }
     // To continue, the operation has to give up the nodes that are stuck.
     let verdicts = step
@@ -43,23 +47,25 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
     settle_command(round.state, operation, verdicts)
 }
 
-/// Turns a node's failure into the operation's. `traffic::wave::was_paused_for` parses this format.
-pub(super) fn attribute_to_node(node: &NodeId, failure: &Failure) -> Failure {
-    Failure::new(failure.code.clone(), format!("{node}: {}", failure.message))
-}
-
+/// Stops the operation for a failure of `failed_node`, or of no single node.
 pub(super) fn pause_or_roll_back(
     round: &PlanningRound<'_>,
     reaction: OnFailure,
-    failure: Failure,
+    mut failure: Failure,
+    failed_node: Option<&NodeId>,
 ) -> Command {
+    if let Some(node) = failed_node {
+        // Below feature level 5, `older_releases::is_pause_for` needs this format.
+        failure.message = format!("{node}: {}", failure.message);
+    }
+
     let operation = round.operation;
     // A removal does not roll back for a failed node, nor does an operation whose batch is past the point
     // of no return. They pause, so that a person looks at the failure.
     let can_roll_back = operation.kind != OperationKind::Remove
         && batch::sibling_past_return(round.state, operation).is_none();
     if reaction == OnFailure::Pause || !can_roll_back {
-        return round.pause_command(PauseCause::Failure(failure));
+        return round.pause_command(PauseCause::Failure(failure), failed_node);
     }
     round.reroute_command(
         Phase::RollingBack,

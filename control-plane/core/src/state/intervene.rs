@@ -11,6 +11,7 @@ mod retry;
 
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
+use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Purpose;
 
@@ -19,8 +20,8 @@ pub(super) use abort::{RollbackCause, roll_back};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};
 use super::operation::{
-    Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase,
-    RequestKey,
+    Intervention, InterventionNote, MAX_NOTES, NodeFailure, Operation, OperationPause, PauseCause,
+    Phase, RequestKey,
 };
 use super::progress::{operation_at_step, operation_mut};
 use super::rejections::{id_reused, outdated};
@@ -69,6 +70,7 @@ pub(super) fn intervene(
         verb,
         node: intervention.node().cloned(),
         reason: reason.clone(),
+        failure: None,
     };
     let mut events = vec![event];
     match intervention {
@@ -121,6 +123,7 @@ pub(super) fn pause_by_policy(
     id: &OperationId,
     from: usize,
     cause: PauseCause,
+    failed_node: Option<NodeId>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
     let is_justified = operation.phase == Phase::Progressing
@@ -135,17 +138,25 @@ pub(super) fn pause_by_policy(
         return Err(outdated(format!("operation {id} has no reason to pause")));
     }
     let reason = match &cause {
-        // `rollout::traffic::wave::was_paused_for` parses this format.
+        // Below feature level 5, `rollout::older_releases::is_pause_for` needs this format.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
         PauseCause::Wave(wave) => format!("after wave {wave}"),
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),
         PauseCause::Person { reason } => reason.clone(),
+    };
+    let failure = match (&cause, failed_node) {
+        (PauseCause::Failure(failure), Some(node)) => Some(NodeFailure {
+            node,
+            code: failure.code.clone(),
+        }),
+        _ => None,
     };
     let note = InterventionNote {
         at: at.proposed_at,
         verb: "hold".into(),
         node: None,
         reason,
+        failure,
     };
     let operation = operation_mut(state, id)?;
     mark_paused(operation, at, cause);

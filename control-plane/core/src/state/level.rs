@@ -72,7 +72,14 @@ impl Command {
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
-            Self::Intervene {
+            Self::AdvanceCursor {
+                checked: Some(_), ..
+            }
+            | Self::Hold {
+                failed_node: Some(_),
+                ..
+            }
+            | Self::Intervene {
                 what: Intervention::Undo,
                 ..
             } => Level::FIVE,

@@ -240,6 +240,7 @@ pub(super) fn advance(
     id: &OperationId,
     from: usize,
     summary: String,
+    checked: Option<String>,
     scanned: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
@@ -257,6 +258,7 @@ pub(super) fn advance(
             .retain(|node, _| !failed_nodes.contains(node));
     }
 
+    operation.steps[from].checked = checked;
     pass_barrier(operation, at, from, summary);
     configs::begin_finishing(state, at, id);
     state.generation = at.index;

@@ -99,5 +99,6 @@ fn describe_loss(name: &str, report: &LossReport<'_>) -> Condition {
     Condition {
         code: code.into(),
         message: format!("data plane {name} {problem} and keeps its last configuration"),
+        facts: None,
     }
 }

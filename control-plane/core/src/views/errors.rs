@@ -62,6 +62,7 @@ impl ViewSources<'_> {
             view.conditions.push(v1::Condition {
                 code: Code::ERROR_LOG_UNREADABLE.into(),
                 message,
+                facts: None,
             });
         }
 
@@ -103,14 +104,17 @@ impl ViewSources<'_> {
     /// Adds what else harms the node's clients.
     pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
         for harm in later::find_harm(self.state, self.fleet, node, self.now) {
-            let undo = self
-                .suggest_undo_of_last_change(group)
-                .map(|command| format!("{UNDO}{command}"))
-                .unwrap_or_default();
-            view.conditions.push(v1::Condition {
-                code: harm.code.into(),
-                message: harm.message + &undo,
-            });
+            let mut condition = v1::Condition::from(harm);
+            if let Some(undo_command) = self.suggest_undo_of_last_change(group) {
+                let symptom = condition.message;
+                condition.message = format!("{symptom}{UNDO}{undo_command}");
+                condition.facts = Some(v1::ProblemFacts {
+                    undo_command,
+                    symptom,
+                    ..Default::default()
+                });
+            }
+            view.conditions.push(condition);
         }
     }
 
@@ -277,6 +281,7 @@ fn mark_as_throwing(view: &mut v1::NodeView, error: &LuaError) {
     view.conditions.push(v1::Condition {
         code: code.clone().into(),
         message: format!("{} had {message}", error.plugin),
+        facts: None,
     });
     if let Some(plugin) = view
         .plugins

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::Condition;
-use kctl_shared::spec::{KongState, NodeStatus, Stage};
+use kctl_shared::spec::{Failure, KongState, NodeStatus, Stage};
 
 use super::ViewSources;
 
@@ -57,8 +57,6 @@ pub fn find_missing(plugins_in_use: &PluginsInUse<'_>, status: &NodeStatus) -> O
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
         missing_plugins.join(", ")
     );
-    Some(Condition {
-        code: Code::IN_USE_NOT_ENABLED.into(),
-        message,
-    })
+    let failure = Failure::new(Code::IN_USE_NOT_ENABLED, message).with_plugins(missing_plugins);
+    Some(failure.into())
 }

@@ -44,6 +44,7 @@ pub(super) fn rejected_condition(id: &NodeId, agent: &RejectedAgent) -> v1::Cond
     v1::Condition {
         code: agent.why.code().into(),
         message,
+        facts: None,
     }
 }
 
@@ -61,6 +62,7 @@ pub(super) fn add_hold_and_leaving(
         view.conditions.push(v1::Condition {
             code: Code::LEAVING.into(),
             message: describe_leaving(id, leaving, fleet),
+            facts: None,
         });
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
@@ -74,6 +76,7 @@ pub(super) fn add_hold_and_leaving(
         view.conditions.push(v1::Condition {
             code: Code::NODE_HELD.into(),
             message,
+            facts: None,
         });
         if hold.drain {
             NodeState::Draining
@@ -154,6 +157,7 @@ pub(super) fn leftover_conditions(
         conditions.push(v1::Condition {
             code: Code::LEFT_OVER.into(),
             message,
+            facts: None,
         });
     }
     conditions.extend(reference_condition(group, id, fleet));
@@ -175,6 +179,7 @@ fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::
     Some(v1::Condition {
         code: Code::REFERENCED_AFTER_REMOVAL.into(),
         message,
+        facts: None,
     })
 }
 

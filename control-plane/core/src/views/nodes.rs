@@ -77,6 +77,7 @@ impl ViewSources<'_> {
             view.conditions.push(v1::Condition {
                 code: clones::CODE.into(),
                 message: clones::message(id),
+                facts: None,
             });
         }
 
@@ -112,10 +113,7 @@ impl ViewSources<'_> {
         view.reloads = status.kong.reloads;
 
         for condition in &status.conditions {
-            view.conditions.push(v1::Condition {
-                code: condition.code.to_string(),
-                message: condition.message.clone(),
-            });
+            view.conditions.push(condition.clone().into());
         }
         view.found = self.found(id).map(found_plugin_view).collect();
         view.plugins = status
@@ -223,6 +221,7 @@ fn node_plugin_view(
     if let Some(problem) = problem {
         view.code = problem.code.to_string();
         view.message = problem.message.clone();
+        view.facts = problem.facts_view().map(Box::new);
     }
     view
 }

@@ -87,7 +87,7 @@ impl ViewSources<'_> {
                 .flat_map(|churn| &churn.absent)
                 .map(ToString::to_string)
                 .collect(),
-            checked: summary::extract_latest(operation).into(),
+            checked: summary::latest(operation).into(),
             old_traffic,
             new_traffic,
         }
@@ -109,6 +109,7 @@ impl ViewSources<'_> {
                 .map(|(id, n)| self.node_step(operation, step, id, n))
                 .collect(),
             summary: step.summary.clone(),
+            checked: summary::of_step(step).unwrap_or_default().into(),
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
         }
     }

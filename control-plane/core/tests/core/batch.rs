@@ -215,6 +215,7 @@ impl RunningBatch {
             from,
             summary: String::new(),
             scanned: None,
+            checked: None,
         })
     }
 

@@ -582,6 +582,7 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
         from,
         summary: String::new(),
         scanned: Some(scanned),
+        checked: None,
     };
     next.iter()
         .for_each(|node| world.destroy_node(node).unwrap());

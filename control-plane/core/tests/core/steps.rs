@@ -126,6 +126,7 @@ fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
         operation,
         from,
         cause: PauseCause::Step(StepKind::Detach),
+        failed_node: None,
     };
     assert_eq!(world.try_propose(hold).unwrap_err(), "SUPERSEDED");
 }

@@ -6,6 +6,7 @@
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::spec::{KongFacts, KongState};
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::{LuaError, WATCH_MS, Watch};
@@ -141,7 +142,7 @@ fn a_complete_or_needless_watch_delays_no_wave() {
             world.is_waiting_for(WATCHING) || world.phase().has_ended()
         });
         assert_eq!(world.phase(), Phase::Succeeded);
-        assert_eq!(summary::extract_latest(world.operation()), expected_summary);
+        assert_eq!(summary::latest(world.operation()), expected_summary);
     }
 }
 
@@ -217,6 +218,29 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
 }
 
 #[test]
+fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
+    for level in [Level::FOUR, Level::FIVE] {
+        let mut world = install_with_watch(&watch_with(99, 0), OnFailure::Pause);
+        world.state.feature_level = level;
+        let canary = pass_first_wave(&mut world);
+        world.set_watch(canary, watch_with_errors("golden"));
+        world.run_until("the pause", |world| world.phase() == Phase::Paused);
+
+        let has_fields = level == Level::FIVE;
+        let operation = world.operation();
+        let first_wave = operation.steps_of(StepKind::Enable).next().unwrap();
+        let pause = operation.interventions.notes.last().unwrap();
+        assert_eq!(first_wave.checked.is_some(), has_fields);
+        assert_eq!(pause.failure.is_some(), has_fields);
+        assert_eq!(summary::latest(operation), "100 requests, no errors");
+
+        world.resume().unwrap();
+        world.run(200);
+        assert_eq!(world.phase(), Phase::Progressing);
+    }
+}
+
+#[test]
 fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     let mut world = World::new(1, 1);
     world.policy = Policy {
@@ -229,7 +253,7 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     world.freeze(0);
     world.run_until("the end", |world| world.phase().has_ended());
     assert_eq!(
-        summary::extract_latest(world.operation()),
+        summary::latest(world.operation()),
         "not checked on n0 (no report from the agent)"
     );
 }
@@ -360,7 +384,7 @@ fn the_summary_names_what_was_not_measured() {
     }
     world.finish();
     assert_eq!(
-        summary::extract_latest(world.operation()),
+        summary::latest(world.operation()),
         "400 requests, no errors; status codes not measured on n0 (no readable access log); \
          time not measured on n0 (no Status or Admin API)"
     );

@@ -1,8 +1,8 @@
 //! Words the sentence that tells the user what was checked on traffic, and what could not be.
 //!
 //! The sentence is a list of clauses, such as "250 requests, no errors; 2 probes passed". The leader
-//! appends it to the summary of each wave, where it covers all waves so far. So it is replicated with
-//! the wave's barrier.
+//! appends it to the summary of each wave, where it covers all waves so far. It is replicated with
+//! the wave's barrier, from feature level 5 also as a field of its own.
 
 mod measurements;
 mod watches;
@@ -18,8 +18,8 @@ use super::node_traffic::{JudgedNode, NodeTraffic};
 use super::release::{ChangedNode, ReleaseTraffic};
 use super::removal;
 use super::verdict::Harm;
-use crate::rollout::PlanningRound;
 use crate::rollout::fleet::Fleet;
+use crate::rollout::{PlanningRound, older_releases};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Step, StepKind};
 use measurements::{
@@ -29,35 +29,37 @@ use measurements::{
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
 pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
 
-/// Stands between a step's own summary and the sentence. It is in stored data, so it must not change.
-const SEPARATOR: &str = "; traffic: ";
+/// Stands between a step's own summary and the sentence. Below feature level 5, members find the
+/// sentence by it, so it must not change.
+pub(crate) const SEPARATOR: &str = "; traffic: ";
 
-/// Extracts the sentence of the operation's latest wave; empty before the first one.
-///
-/// **This parses a stored text**, which `format_suffix` wrote: a step has no field for the sentence.
-/// A field would need a new feature level, and this function would have to stay for older steps.
-pub fn extract_latest(operation: &Operation) -> &str {
+/// The sentence of the operation's latest wave; empty before the first one.
+pub fn latest(operation: &Operation) -> &str {
     operation
         .steps
         .iter()
         .rev()
-        .find_map(|step| step.summary.split_once(SEPARATOR))
-        .map_or("", |(_, sentence)| sentence)
+        .find_map(of_step)
+        .unwrap_or_default()
 }
 
-/// Formats the text to append to the summary of `step`; empty if the step has no sentence.
-pub(crate) fn format_suffix(round: &PlanningRound<'_>, step: &Step) -> String {
-    let sentence = match step.kind {
+/// The sentence of a step that has passed its barrier, if it has one.
+pub(crate) fn of_step(step: &Step) -> Option<&str> {
+    step.checked
+        .as_deref()
+        .or_else(|| older_releases::parse_checked(&step.summary))
+}
+
+/// Words the sentence for `step`, if its kind has one.
+pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<String> {
+    match step.kind {
         StepKind::Enable => Some(watches::describe_release(round, step)),
         StepKind::Disable => Some(describe_removal(round)),
         StepKind::Restore if round.operation.kind != OperationKind::Remove => {
             describe_rollback(round)
         }
         _ => None,
-    };
-    sentence
-        .map(|sentence| format!("{SEPARATOR}{sentence}"))
-        .unwrap_or_default()
+    }
 }
 
 fn describe_removal(round: &PlanningRound<'_>) -> String {

@@ -21,7 +21,7 @@ use super::watch::{WatchLength, WatchProgress};
 use super::{lua_errors, removal};
 use crate::rollout::batch::waiting_on_batch;
 use crate::rollout::fleet::Liveness;
-use crate::rollout::{PlanningRound, WaitingOn, on_failure};
+use crate::rollout::{PlanningRound, WaitingOn, older_releases, on_failure};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{
@@ -90,24 +90,21 @@ fn fail_for_earlier_wave(
     {
         return None;
     }
-    let failure = on_failure::attribute_to_node(&node, &failure);
     Some(on_failure::pause_or_roll_back(
         round,
         policy.on_failure,
         failure,
+        Some(&node),
     ))
 }
 
 /// Whether the operation has paused before because `node` failed with `code`.
-///
-/// **This parses a stored sentence**, because the note of a pause stores neither fact in a field. Its
-/// reason is `CODE NODE: MESSAGE`: [`on_failure::attribute_to_node`] writes the node, and
-/// `state::intervene::pause_by_policy` the code. A field would need a new feature level, and this
-/// function would have to stay for older notes.
 fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
-    let prefix = format!("{code} {node}: ");
     let notes = &operation.interventions.notes;
-    notes.iter().any(|note| note.reason.starts_with(&prefix))
+    notes.iter().any(|note| match &note.failure {
+        Some(failure) => failure.node == *node && failure.code == *code,
+        None => older_releases::is_pause_for(&note.reason, node, code),
+    })
 }
 
 /// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.

@@ -80,6 +80,9 @@ pub enum Command {
         operation: OperationId,
         from: usize,
         summary: String,
+        /// The part of `summary` that says what was checked on traffic. From feature level 5.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        checked: Option<String>,
         /// The applier's grant whose scan found no reference to the plugin, if the barrier needs a scan. `None` in
         /// older logs.
         #[serde(default)]
@@ -143,6 +146,9 @@ pub enum Command {
         operation: OperationId,
         from: usize,
         cause: PauseCause,
+        /// The node whose failure is the cause. From feature level 5.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failed_node: Option<NodeId>,
     },
     /// A person intervenes in the operation.
     Intervene {

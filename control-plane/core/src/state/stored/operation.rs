@@ -24,8 +24,8 @@ use super::churn::Churn;
 use super::model::Target;
 
 pub use intervention::{
-    Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause,
-    RequestKey,
+    Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, NodeFailure, OperationPause,
+    PauseCause, RequestKey,
 };
 pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
@@ -123,6 +123,9 @@ pub struct Step {
     /// Nodes that were dispatched by one log entry and settled by one share their `NodeStep`.
     pub nodes: BTreeMap<NodeId, Arc<NodeStep>>,
     pub summary: String,
+    /// The part of `summary` that says what was checked on traffic. From feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked: Option<String>,
     /// Number of nodes whose entries were dropped long after the operation ended, because nothing went wrong there.
     #[serde(default)]
     pub forgotten: usize,
@@ -139,6 +142,7 @@ impl Step {
             finished_at: None,
             nodes: nodes.into_iter().map(|n| (n, fresh.clone())).collect(),
             summary: String::new(),
+            checked: None,
             forgotten: 0,
         }
     }

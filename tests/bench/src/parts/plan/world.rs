@@ -192,6 +192,7 @@ fn install_entries(number: usize, nodes: usize) -> impl Iterator<Item = Vec<Comm
                     from: step,
                     summary,
                     scanned: None,
+                    checked: None,
                 },
             ]
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
@@ -120,4 +121,14 @@ pub struct InterventionNote {
     pub verb: String,
     pub node: Option<NodeId>,
     pub reason: String,
+    /// Set if the policy paused the operation because a node failed. From feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<NodeFailure>,
+}
+
+/// Which node failed, and how.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFailure {
+    pub node: NodeId,
+    pub code: Code,
 }

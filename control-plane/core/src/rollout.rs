@@ -32,6 +32,7 @@ mod next_start;
 mod node_lookup;
 mod older_releases;
 mod on_failure;
+mod preflight;
 mod rescue;
 pub mod runbook;
 mod served;
@@ -385,7 +386,7 @@ impl<'a> PlanningRound<'a> {
             return self.wait(waiting);
         }
 
-        let summary = barrier::summarize(self.operation, step);
+        let summary = barrier::summarize(self, step);
         let checked = traffic::summary::describe_step(self, step);
         let scanned = fence::required_scan(self.state, self.operation, self.operation.cursor)
             .unwrap_or_default();

@@ -42,7 +42,7 @@ impl StepWord {
     pub fn predicate(self) -> String {
         match self {
             Self::Pending => "has not started on it yet".to_owned(),
-            Self::Preflight => "is testing it in a scratch Kong".to_owned(),
+            Self::Preflight => "is running the preflight".to_owned(),
             Self::RollingBack => "is rolling back".to_owned(),
             Self::Staged
             | Self::Healthy

@@ -15,7 +15,9 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::JoinedNode;
-use super::{PlanningRound, WaitingOn, clones, database, detach, limits, next_start, rescue};
+use super::{
+    PlanningRound, WaitingOn, clones, database, detach, limits, next_start, preflight, rescue,
+};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{
@@ -377,13 +379,14 @@ fn check_old_workers(
 }
 
 /// Words the result of a step, such as "3/3 nodes run it".
-pub(crate) fn summarize(operation: &Operation, step: &Step) -> String {
+pub(crate) fn summarize(round: &PlanningRound<'_>, step: &Step) -> String {
+    let operation = round.operation;
     let total = step.nodes.len();
     let verified = step.verified_nodes().count();
     let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(total, verb));
     let result = match step.kind {
         StepKind::Stage => format!("{have} the files"),
-        StepKind::Preflight => "loaded it in a scratch Kong".to_owned(),
+        StepKind::Preflight => preflight::describe_checks(round, step),
         StepKind::Enable => format!("{run} it"),
         StepKind::Disable => format!("no longer {run} it"),
         StepKind::Purge if matches!(operation.method, Method::Path { .. }) => {

@@ -13,11 +13,19 @@ use serde::{Serialize, ser};
 
 pub const TIMESTAMP: &str = "google.protobuf.Timestamp";
 
-/// Whether the field is left out while it is empty. Only `NodeService.Get` fills these; see `shared/build/main.rs`.
+/// Whether the field is left out while it is empty. `shared/build/main.rs` has the same list.
 pub fn is_omitted_when_empty(field: &FieldDescriptor) -> bool {
     matches!(
-        field.full_name().strip_prefix("kctl.v1.NodeView."),
-        Some("kong_rocks" | "kong_modules" | "plugins_setting" | "plugins_origin")
+        field.full_name().strip_prefix("kctl.v1."),
+        Some(
+            "NodeView.kong_rocks"
+                | "NodeView.kong_modules"
+                | "NodeView.plugins_setting"
+                | "NodeView.plugins_origin"
+                | "Condition.facts"
+                | "NodePluginView.facts"
+                | "StepView.checked"
+        )
     )
 }
 

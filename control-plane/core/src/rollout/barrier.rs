@@ -20,9 +20,7 @@ use super::{
 };
 use crate::state::fence;
 use crate::state::model::Target;
-use crate::state::operation::{
-    NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict,
-};
+use crate::state::operation::{NodeStep, OperationKind, RETRY_MS, Step, StepKind, Verdict};
 
 pub(crate) enum Judgement {
     Over(Verdict),

@@ -130,7 +130,7 @@ fn describe_requests_and_errors(
 fn describe_missing_traffic(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<&'static str> {
     let steps = &round.operation.steps;
     if steps.iter().any(|step| step.kind == StepKind::Attach) {
-        Some("no traffic seen (the configurations came back last; check with kctl status)")
+        Some("no traffic seen (the configurations came back last); check with kctl status")
     } else if !is_plugin_in_use(round) {
         Some("no traffic seen (the plugin has no configurations)")
     } else if watches.iter().all(|watch| watch.requests == Some(0)) {

@@ -24,10 +24,10 @@ pub mod table;
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 pub use caller::{
-    Caller, Privilege, caller, ensure_artifact_allowed, may_touch, may_use, no_caller, require,
-    speaks_for,
+    Caller, Privilege, caller, ensure_artifact_allowed, ensure_command_allowed,
+    ensure_group_allowed, ensure_own_node, ensure_role, no_caller,
 };
-pub use connection_limits::ANONYMOUS;
+pub use connection_limits::MAX_ANONYMOUS_CONNECTIONS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;
 pub use names::CertificateNames;

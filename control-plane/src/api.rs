@@ -41,14 +41,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::Request;
 
 use crate::access::identity::MemberIdentity;
-use crate::access::{caller, may_touch, may_use};
+use crate::access::{caller, ensure_command_allowed, ensure_group_allowed};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::inventory::{AgentRequest, Inventory};
 use crate::membership::levels::Levels;
 use crate::raft::{Consensus, ProposeError};
 use crate::state::command::{Command, Event};
-use crate::state::maintenance::unknown;
+use crate::state::maintenance::unknown_node;
 use crate::state::members::MemberAddress;
 use crate::state::{LogStamp, apply};
 use crate::status_publisher::StatusPublisher;
@@ -107,10 +107,10 @@ impl Api {
 
     /// Waits until the local state includes every acknowledged write. Fails on followers.
     async fn confirm_leadership(&self) -> Result<(), Fault> {
-        if !self.publisher.leads() {
+        if !self.publisher.is_leader() {
             return Err(self.not_leader());
         }
-        match tokio::time::timeout(READ_TIMEOUT, self.consensus.linearizable()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.consensus.ensure_linearizable()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(self.not_leader()),
             Err(_) => Err(Fault::new(
@@ -135,7 +135,7 @@ impl Api {
     ) -> Result<R, Fault> {
         for command in &commands {
             self.consensus
-                .with_state(|state| may_touch(state, command))?;
+                .with_state(|state| ensure_command_allowed(state, command))?;
             self.levels.require(command.level()).await?;
         }
 
@@ -161,14 +161,14 @@ impl Api {
         let group = self
             .consensus
             .with_state(|state| state.nodes.get(node).map(|node| node.group.clone()));
-        may_use(&group.ok_or_else(|| unknown(node))?)?;
-        self.inventory.ask(node, request)
+        ensure_group_allowed(&group.ok_or_else(|| unknown_node(node))?)?;
+        self.inventory.send_request(node, request)
     }
 
     /// Commits a change in the name of the request's caller.
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Fault> {
         self.consensus
-            .with_state(|state| may_touch(state, &command))?;
+            .with_state(|state| ensure_command_allowed(state, &command))?;
         self.commit_by(caller()?.name, command).await
     }
 

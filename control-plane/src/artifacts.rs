@@ -35,7 +35,7 @@ pub use peer::MemberKeys;
 pub use read_cache::CachedArtifact;
 use read_cache::ReadCache;
 use store::FileStore;
-pub(crate) use store::{check, file_name, outline};
+pub(crate) use store::{file_name, outline, verify_digest};
 
 /// How often a member looks for missing artifacts of the catalogue.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ impl Artifacts {
     /// `ARTIFACT_STORE`.
     pub async fn open_release(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
         let read = async {
-            self.ensure(digest).await?;
+            self.fetch_if_missing(digest).await?;
             let blob = self.get(digest).await?;
             if store::is_sealed(&blob) {
                 let fault = Fault::new(
@@ -127,7 +127,7 @@ impl Artifacts {
         answer: HoldingsResponse,
         member: Option<&MemberInfo>,
     ) -> Option<Holdings> {
-        let (version, level) = match Level::reported(answer.feature_level) {
+        let (version, level) = match Level::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
                 let probe = levels::probe(&self.dialer, &member?.address.grpc);
@@ -140,7 +140,7 @@ impl Artifacts {
             artifacts_missing: answer.artifacts_missing,
             version,
             level,
-            certificate: CertificateReport::read(
+            certificate: CertificateReport::from_fields(
                 answer.valid_from_ms,
                 answer.valid_until_ms,
                 answer.renewal_failure,
@@ -219,8 +219,7 @@ impl Artifacts {
     ///
     /// # Errors
     /// `ARTIFACT_NOT_FOUND` if no reachable member has it.
-    // RENAME: fetch_if_missing
-    pub async fn ensure(&self, digest: &Digest) -> Result<(), Fault> {
+    pub async fn fetch_if_missing(&self, digest: &Digest) -> Result<(), Fault> {
         if self.store.has(digest) {
             return Ok(());
         }
@@ -258,7 +257,7 @@ impl Artifacts {
                 tracing::warn!(%fault, "cannot delete saved configurations that are no longer needed");
             }
             for digest in referenced.iter().filter(|d| !self.store.has(d)) {
-                if let Err(fault) = self.ensure(digest).await {
+                if let Err(fault) = self.fetch_if_missing(digest).await {
                     tracing::warn!(%fault, "cannot fetch a missing artifact; retrying");
                 }
             }

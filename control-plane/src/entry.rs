@@ -22,7 +22,7 @@ pub const DAEMON: Daemon = Daemon {
 /// Runs the daemon; exit codes as [`Daemon::main`].
 pub fn main(args: Vec<OsString>) -> ExitCode {
     raise_open_files();
-    DAEMON.main_of(DAEMON.command(), args, |_, config, shutdown| async move {
+    DAEMON.run_main(DAEMON.command(), args, |_, config, shutdown| async move {
         server::run(Config::load(&config)?, Ports::default(), shutdown).await
     })
 }

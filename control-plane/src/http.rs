@@ -55,8 +55,7 @@ pub type Readiness = Result<(), Fault>;
 pub struct Gauges {
     pub term: u64,
     /// Whether this member leads.
-    // RENAME: is_leader
-    pub leads: bool,
+    pub is_leader: bool,
     pub applied_index: u64,
 }
 
@@ -68,12 +67,10 @@ pub trait MemberReads: Send + Sync {
     fn gauges(&self) -> Gauges;
 
     /// At most `limit` ended operations of a group (`None`: all groups), newest first.
-    // RENAME: ended_operations
-    fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
+    fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
 
     /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
-    // RENAME: operation_outlines
-    fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
+    fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
 
     /// An operation, running or ended.
     fn operation(&self, id: &str) -> Option<OperationView>;

@@ -14,7 +14,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{KongState, NodeStatus, Shipped};
+use kctl_shared::spec::{KongLibraries, KongState, NodeStatus};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -54,7 +54,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Interners {
     plugins: ReportInterner,
-    shipped: ReportInterner<Shipped>,
+    shipped: ReportInterner<KongLibraries>,
     versions: BTreeSet<Arc<str>>,
 }
 
@@ -152,8 +152,7 @@ impl Inventory {
         self.notify_watchers();
     }
 
-    // RENAME: with_fleet
-    pub fn with<R>(&self, read: impl FnOnce(&Fleet) -> R) -> R {
+    pub fn with_fleet<R>(&self, read: impl FnOnce(&Fleet) -> R) -> R {
         read(&self.lock().fleet)
     }
 
@@ -176,13 +175,12 @@ impl Inventory {
         if !has_other_agent {
             return Ok(());
         }
-        self.found_clone(node, now);
+        self.record_clone(node, now);
         Err(clones::fault(node))
     }
 
     /// Records that a second agent runs under the name of a connected one.
-    // RENAME: record_clone
-    pub fn found_clone(&self, node: &NodeId, now: Timestamp) {
+    pub fn record_clone(&self, node: &NodeId, now: Timestamp) {
         self.lock().fleet.clones.insert(node.clone(), now);
         self.notify_watchers();
     }
@@ -263,8 +261,7 @@ impl Inventory {
     }
 
     /// Records the authority of the certificate that the node's agent showed, if it showed one.
-    // RENAME: record_authority
-    pub fn certify(&self, node: &NodeId, authority: Option<Digest>) {
+    pub fn record_authority(&self, node: &NodeId, authority: Option<Digest>) {
         match authority {
             Some(authority) => self.lock().certified.insert(node.clone(), authority),
             None => self.lock().certified.remove(node),
@@ -289,7 +286,7 @@ impl Inventory {
     }
 
     /// Records what the node's Kong ships. An implausibly long list counts as unknown.
-    pub fn report_shipped(&self, handle: &SessionHandle, shipped: Shipped) {
+    pub fn report_shipped(&self, handle: &SessionHandle, shipped: KongLibraries) {
         let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
         let mut inner = self.lock();
         if inner.current_session(handle).is_some() {
@@ -303,14 +300,12 @@ impl Inventory {
         }
     }
 
-    // RENAME: authorities_by_node
-    pub fn certified(&self) -> BTreeMap<NodeId, Digest> {
+    pub fn authorities_by_node(&self) -> BTreeMap<NodeId, Digest> {
         self.lock().certified.clone()
     }
 
     /// Number of connected agents.
-    // RENAME: session_count
-    pub fn sessions(&self) -> usize {
+    pub fn session_count(&self) -> usize {
         self.lock().sessions.len()
     }
 
@@ -318,8 +313,7 @@ impl Inventory {
     ///
     /// # Errors
     /// `AGENT_UNREACHABLE` if the agent is not connected or its queue is full.
-    // RENAME: send_request
-    pub fn ask(&self, node: &NodeId, request: AgentRequest) -> Result<(), Fault> {
+    pub fn send_request(&self, node: &NodeId, request: AgentRequest) -> Result<(), Fault> {
         let mut inner = self.lock();
         if let AgentRequest::Collect { digest, .. } = &request {
             inner.expected_uploads.insert((node.clone(), *digest));
@@ -339,8 +333,7 @@ impl Inventory {
     }
 
     /// Whether the node's agent was asked to upload this.
-    // RENAME: is_upload_expected
-    pub fn collects(&self, node: &NodeId, digest: &Digest) -> bool {
+    pub fn is_upload_expected(&self, node: &NodeId, digest: &Digest) -> bool {
         self.lock()
             .expected_uploads
             .contains(&(node.clone(), *digest))
@@ -352,8 +345,7 @@ impl Inventory {
     }
 
     /// The newest generation that the node reported; 0 if it never reported.
-    // RENAME: observed_generation
-    pub fn followed(&self, node: &NodeId) -> u64 {
+    pub fn observed_generation(&self, node: &NodeId) -> u64 {
         self.lock()
             .fleet
             .status(node)
@@ -361,16 +353,14 @@ impl Inventory {
     }
 
     /// A person approved the rejected node. Its agent connects again by itself.
-    // RENAME: clear_rejection
-    pub fn admit(&self, node: &NodeId) {
+    pub fn clear_rejection(&self, node: &NodeId) {
         self.lock().fleet.refused.remove(node);
         self.lock().fleet.clones.remove(node);
         self.notify_watchers();
     }
 
     /// Records that the node's agent was rejected.
-    // RENAME: record_rejection
-    pub fn refuse(&self, node: &NodeId, refused: RejectedAgent) {
+    pub fn record_rejection(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
         // The connected copy of a cloned agent has stopped. Its last report says nothing about the one that remains.
         if inner.fleet.is_cloned(node, refused.since) {
@@ -402,8 +392,7 @@ impl Inventory {
     }
 
     /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement arrives.
-    // RENAME: record_heartbeat
-    pub fn heard(&self, handle: &SessionHandle, now: Timestamp) {
+    pub fn record_heartbeat(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
         if inner.current_session(handle).is_none() {
             return;
@@ -460,7 +449,7 @@ fn scans_empty_since(
         .status
         .task
         .as_ref()
-        .is_some_and(|previous_task| previous_task.is_of_same(task));
+        .is_some_and(|previous_task| previous_task.is_for_same_task(task));
     match previous.empty_since {
         Some(since) if is_same_task => Some(since),
         _ => Some(now),
@@ -489,8 +478,8 @@ mod tests {
         let new = open(2);
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));
-        inventory.heard(&old, Timestamp(4));
-        inventory.with(|fleet| {
+        inventory.record_heartbeat(&old, Timestamp(4));
+        inventory.with_fleet(|fleet| {
             let report = &fleet.reports[&node];
             assert_eq!(report.boot, 2);
             assert_eq!(report.status.observed_generation, 7);
@@ -516,7 +505,7 @@ mod tests {
             let mut status = NodeStatus::default();
             status.kong.version = reported.into();
             inventory.ingest(&session, status, Timestamp(2));
-            inventory.with(|fleet| assert_eq!(fleet.reports[&node].kong_version(), expected));
+            inventory.with_fleet(|fleet| assert_eq!(fleet.reports[&node].kong_version(), expected));
         }
     }
 }

@@ -31,8 +31,7 @@ pub struct Counters {
 }
 
 impl Counters {
-    // RENAME: new
-    pub fn of(consensus: &Consensus) -> Self {
+    pub fn new(consensus: &Consensus) -> Self {
         Self {
             catch_ups: consensus.catch_ups(),
             ..Self::default()

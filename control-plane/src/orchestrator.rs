@@ -35,7 +35,7 @@ pub async fn run(
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Apply everything that earlier leaders acknowledged before deciding anything.
-        if consensus.linearizable().await.is_err() {
+        if consensus.ensure_linearizable().await.is_err() {
             tokio::time::sleep(CONFIRMATION_RETRY_DELAY).await;
             continue;
         }
@@ -47,12 +47,12 @@ pub async fn run(
         );
         let plan = || {
             consensus.with_state(|state| {
-                inventory.with(|fleet| rollout::plan(state, fleet, Timestamp::now()))
+                inventory.with_fleet(|fleet| rollout::plan(state, fleet, Timestamp::now()))
             })
         };
         tokio::select! {
             () = lead(&consensus, &inventory, &report, plan) => {}
-            () = consensus.deposed() => tracing::info!("this member is no longer the leader"),
+            () = consensus.wait_until_deposed() => tracing::info!("this member is no longer the leader"),
         }
         report.send_replace(Arc::default());
     }

@@ -8,8 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginConfig;
 use serde_json::{Map, Value};
 
-// RENAME: to_message
-pub fn message(entry: &Entry) -> PluginConfig {
+pub fn to_message(entry: &Entry) -> PluginConfig {
     let Scope {
         service,
         route,
@@ -38,8 +37,7 @@ pub fn message(entry: &Entry) -> PluginConfig {
 
 /// # Errors
 /// `INVALID_REQUEST` when `config` or `ordering` is not JSON.
-// RENAME: parse_entry
-pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
+pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
     let invalid = |field: &str, why: &dyn std::fmt::Display| {
         let message = format!("{field} of a configuration of {}: {why}", config.plugin);
         Fault::new(Code::INVALID_REQUEST, message).hint("send a JSON object")
@@ -94,7 +92,7 @@ mod tests {
             "protocols": ["http"], "tags": ["t"], "ordering": {"before": {}},
         }))
         .unwrap();
-        assert_eq!(super::entry(&message(&entry)).unwrap(), entry);
+        assert_eq!(super::parse_entry(&to_message(&entry)).unwrap(), entry);
     }
 
     #[test]
@@ -104,7 +102,7 @@ mod tests {
             ..PluginConfig::default()
         };
         assert_eq!(
-            super::entry(&broken).unwrap_err().code,
+            super::parse_entry(&broken).unwrap_err().code,
             Code::INVALID_REQUEST
         );
     }

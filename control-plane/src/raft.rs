@@ -307,8 +307,7 @@ impl Consensus {
     ///
     /// # Errors
     /// `NOT_LEADER` if this member does not lead, or if no quorum confirmed that it does.
-    // RENAME: ensure_linearizable
-    pub async fn linearizable(&self) -> Result<(), Fault> {
+    pub async fn ensure_linearizable(&self) -> Result<(), Fault> {
         self.reads.wait_for_read_index().await.map(drop)
     }
 
@@ -322,9 +321,8 @@ impl Consensus {
     }
 
     /// Changes that may concern agents.
-    // RENAME: watch_agent_updates
-    pub fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
-        self.machine.watch_decided()
+    pub fn watch_agent_updates(&self) -> watch::Receiver<AgentUpdates> {
+        self.machine.watch_agent_updates()
     }
 
     /// Index of the latest applied entry.
@@ -337,8 +335,7 @@ impl Consensus {
     }
 
     /// Returns once this member does not lead, or has lost its quorum. Cancel-safe.
-    // RENAME: wait_until_deposed
-    pub async fn deposed(&self) {
+    pub async fn wait_until_deposed(&self) {
         drop(self.watch_leadership().wait_for(|l| !l.is_leader).await);
     }
 
@@ -381,8 +378,7 @@ impl Consensus {
     ///
     /// # Errors
     /// `INTERNAL` if the member is shutting down.
-    // RENAME: write_snapshot
-    pub async fn snapshot(&self) -> Result<(), Fault> {
+    pub async fn write_snapshot(&self) -> Result<(), Fault> {
         let applied = self.applied_index();
         self.raft
             .trigger()

@@ -74,10 +74,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
 
     // A joining member needs its certificate before it can talk to the others.
     let config = Arc::new(config);
-    let keys = Keys::new(identity::stored(&config)?)?;
+    let keys = Keys::new(identity::load_certificates(&config)?)?;
     tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
-        ready = identity::begin(&config, &keys, ports.network.clone()) => ready?,
+        ready = identity::obtain_first_certificate(&config, &keys, ports.network.clone()) => ready?,
     }
 
     let dialer = dialer(ports.network, config.insecure).with_keys(keys.clone());
@@ -93,7 +93,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         build_api(&config, &consensus, &keys, sealing_keys, dialer, &shutdown).await?;
 
     let authorizer = Authorizer::new(consensus.clone(), &config);
-    if !authorizer.is_closed() {
+    if !authorizer.requires_credentials() {
         tracing::warn!(
             "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
         );
@@ -103,7 +103,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         running: JoinSet::new(),
         shutdown: shutdown.clone(),
     };
-    let counters = Counters::of(&consensus);
+    let counters = Counters::new(&consensus);
     spawn_graceful_tasks(&mut tasks, &api, &counters, webhook);
     spawn_cancellable_tasks(&mut tasks, &config, &api, &counters, senders);
     let (health, health_service) = tonic_health::server::health_reporter();
@@ -177,7 +177,7 @@ async fn build_api(
         vault: vault.clone(),
         keys: keys.clone(),
     };
-    identity.catch_up()?;
+    identity.reissue_if_unusable()?;
 
     let inventory = Arc::new(Inventory::default());
     let senders = Senders {
@@ -257,7 +257,7 @@ fn spawn_graceful_tasks(
     counters: &Counters,
     webhook: Option<Webhook>,
 ) {
-    tasks.spawn(api.identity.clone().keep(api.shutdown.clone()).map(Ok));
+    tasks.spawn(api.identity.clone().run(api.shutdown.clone()).map(Ok));
     tasks.spawn(api.artifacts.clone().run(api.shutdown.clone()).map(Ok));
 
     let vault = api.vault.clone();
@@ -298,7 +298,7 @@ fn spawn_cancellable_tasks(
     // Membership.
     tasks.spawn_cancellable({
         let consensus = consensus.clone();
-        async move { Err(consensus.rejected().await) }
+        async move { Err(consensus.wait_until_rejected().await) }
     });
     let controller = controller::run(
         consensus.clone(),
@@ -373,7 +373,7 @@ fn http_router(
     counters: Counters,
     authorizer: Authorizer,
 ) -> axum::Router {
-    let own_names = CertificateNames::of(config)
+    let own_names = CertificateNames::from_config(config)
         .into_iter()
         .flat_map(|names| names.configured);
     http::router(HttpState {
@@ -398,7 +398,7 @@ fn new_acceptor(
     authorizer: &Authorizer,
 ) -> Acceptor {
     let authorizer = authorizer.clone();
-    let accepts_plain = Arc::new(move || !authorizer.is_closed());
+    let accepts_plain = Arc::new(move || !authorizer.requires_credentials());
     Acceptor::new(listener, keys.clone(), alpn, accepts_plain)
 }
 

@@ -17,8 +17,7 @@ pub fn waits_as_planned(operation: &OperationView) -> bool {
 
 /// The time of the operation's last progress, if it waits and that is not planned. The time comes from the replicated state,
 /// so it is the same under every leader.
-// RENAME: stalled_since
-pub fn since(operation: &OperationView) -> Option<Timestamp> {
+pub fn stalled_since(operation: &OperationView) -> Option<Timestamp> {
     if operation.waiting_on.is_empty() || waits_as_planned(operation) {
         return None;
     }

@@ -45,7 +45,7 @@ impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
         let report = self.report.borrow().clone();
-        let is_leader = self.leads();
+        let is_leader = self.is_leader();
         let empty_fleet = Fleet {
             leader_since: Timestamp::now(),
             ..Fleet::default()
@@ -53,7 +53,7 @@ impl StatusPublisher {
         // Read this first: locking the state twice on one thread deadlocks once a writer waits.
         let cluster = self.cluster();
         self.consensus.with_state(|state| {
-            self.inventory.with(|fleet| {
+            self.inventory.with_fleet(|fleet| {
                 let fleet = if is_leader { fleet } else { &empty_fleet };
                 ViewSources {
                     state,
@@ -66,8 +66,7 @@ impl StatusPublisher {
         })
     }
 
-    // RENAME: is_leader
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.consensus.watch_leadership().borrow().is_leader
     }
 
@@ -75,7 +74,7 @@ impl StatusPublisher {
     pub fn view<R>(&self, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         let report = self.report.borrow().clone();
         self.consensus.with_state(|state| {
-            self.inventory.with(|fleet| {
+            self.inventory.with_fleet(|fleet| {
                 read(ViewSources {
                     state,
                     fleet,
@@ -141,7 +140,7 @@ impl StatusPublisher {
             let authority = self.keys.authority_validity();
             let now = Timestamp::now();
             self.consensus.with_state(|state| {
-                expiry::describe(&mut view, &state.access, authority, &holdings, now)
+                expiry::add_expiries(&mut view, &state.access, authority, &holdings, now)
             });
             view.conditions.extend(
                 self.consensus

@@ -58,7 +58,7 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
-        if self.consensus.with_state(keys::in_use).is_some() {
+        if self.consensus.with_state(keys::current_key_id).is_some() {
             return self.current_key().await.map(drop);
         }
 
@@ -89,11 +89,11 @@ impl Vault {
     pub fn check_joiner(&self, member: u64, key_ids: &[String]) -> Result<(), Fault> {
         let needed = self
             .consensus
-            .with_state(|state| match keys::in_use(state) {
-                Some(_) => keys::needed(state),
+            .with_state(|state| match keys::current_key_id(state) {
+                Some(_) => keys::required_file_key_id(state),
                 None => self.file_keys.first().map(id_of),
             });
-        keys::check(needed.as_deref(), &format!("member {member}"), key_ids)
+        keys::ensure_has_key(needed.as_deref(), &format!("member {member}"), key_ids)
     }
 
     /// Changes to this member's first key once all members have it. Only the leader calls this.
@@ -106,7 +106,7 @@ impl Vault {
         };
         let key = id_of(new_key);
         let command = self.consensus.with_state(|state| {
-            keys::is_due(state, members, &key).then(|| self.build_rotation(state, new_key))
+            keys::is_rotation_due(state, members, &key).then(|| self.build_rotation(state, new_key))
         });
         match command {
             Some(command) => self.propose(command?).await,
@@ -118,8 +118,8 @@ impl Vault {
     fn build_rotation(&self, state: &ClusterState, new_key: &SealingKey) -> Result<Command, Fault> {
         let key_ring = self.key_ring(state);
         // Without the current key in the ring, the existing secrets would become unreadable.
-        keys::check(
-            keys::in_use(state).as_deref(),
+        keys::ensure_has_key(
+            keys::current_key_id(state).as_deref(),
             "this member",
             &ids(&key_ring),
         )?;
@@ -157,7 +157,7 @@ impl Vault {
         while let Some(Ok(())) = shutdown.run_until_cancelled(applied.changed()).await {
             let key = recorded_key();
             if key != key_in_snapshot {
-                self.consensus.snapshot().await?;
+                self.consensus.write_snapshot().await?;
                 tracing::info!(key, "the cluster has changed its sealing key");
                 key_in_snapshot = key;
             }
@@ -165,12 +165,11 @@ impl Vault {
         Ok(())
     }
 
-    /// Seals and stores `plaintext`; returns once a majority of members has it. [`Self::open`] needs the same `context`.
+    /// Seals and stores `plaintext`; returns once a majority of members has it. [`Self::load_and_unseal`] needs the same `context`.
     ///
     /// # Errors
     /// `NO_QUORUM`, `ARTIFACT_STORE`.
-    // RENAME: seal_and_store
-    pub async fn keep(&self, context: &str, plaintext: &[u8]) -> Result<Digest, Fault> {
+    pub async fn seal_and_store(&self, context: &str, plaintext: &[u8]) -> Result<Digest, Fault> {
         let bytes = Bytes::from(sealed::seal(
             &self.current_key().await?,
             context,
@@ -186,9 +185,8 @@ impl Vault {
     ///
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, `SEALING_KEY_WRONG`, `ARTIFACT_STORE`.
-    // RENAME: load_and_unseal
-    pub async fn open(&self, context: &str, digest: &Digest) -> Result<Vec<u8>, Fault> {
-        self.artifacts.ensure(digest).await?;
+    pub async fn load_and_unseal(&self, context: &str, digest: &Digest) -> Result<Vec<u8>, Fault> {
+        self.artifacts.fetch_if_missing(digest).await?;
         let bytes = self.artifacts.get_sealed(digest).await?;
         self.unseal(context, &bytes)
     }
@@ -217,8 +215,7 @@ impl Vault {
     ///
     /// # Errors
     /// `NO_QUORUM`, `SEALING_KEY_WRONG`.
-    // RENAME: ensure_key
-    pub async fn prepare(&self) -> Result<(), Fault> {
+    pub async fn ensure_key(&self) -> Result<(), Fault> {
         self.current_key().await.map(drop)
     }
 
@@ -258,7 +255,7 @@ impl Vault {
     async fn current_key(&self) -> Result<SealingKey, Fault> {
         let in_use = || {
             self.consensus
-                .with_state(keys::in_use)
+                .with_state(keys::current_key_id)
                 .or_else(|| self.file_keys.first().map(id_of))
         };
         if in_use().is_none() {

@@ -253,7 +253,11 @@ async fn acknowledged_writes_survive_the_loss_of_the_leader_and_a_full_restart()
     // Look for the leader on each attempt, because it may have been replaced.
     let consensus = until("a confirmed read", || async {
         let consensus = cluster.running[&cluster.leader().await].consensus.clone();
-        consensus.linearizable().await.ok().map(|_| consensus)
+        consensus
+            .ensure_linearizable()
+            .await
+            .ok()
+            .map(|_| consensus)
     })
     .await;
     assert_eq!(count_nodes(&consensus), 30);
@@ -303,7 +307,8 @@ async fn without_a_quorum_nothing_is_acknowledged_or_read() {
         (!consensus.watch_leadership().borrow().is_leader).then_some(())
     })
     .await;
-    let read = tokio::time::timeout(Duration::from_millis(500), consensus.linearizable()).await;
+    let read =
+        tokio::time::timeout(Duration::from_millis(500), consensus.ensure_linearizable()).await;
     assert!(!matches!(read, Ok(Ok(()))), "read without a quorum");
 }
 

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Network, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Bearer, Keys, Material};
-use kctl_shared::audit::CLIENT;
+use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -61,7 +61,9 @@ impl CallerHeaders {
 
 impl Interceptor for CallerHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        request.metadata_mut().insert(CLIENT, self.name.clone());
+        request
+            .metadata_mut()
+            .insert(CLIENT_METADATA_KEY, self.name.clone());
         match &mut self.token {
             Some(bearer) => bearer.call(request),
             None => Ok(request),
@@ -113,7 +115,7 @@ impl Client {
     pub fn new(context: Context) -> Result<Self, Fault> {
         let keys = context.keys()?;
         // A token never travels in the clear, e.g. to another cluster that --server names.
-        let token = if keys.always() {
+        let token = if keys.always_encrypts() {
             context.token.as_deref()
         } else {
             None

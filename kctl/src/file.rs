@@ -32,7 +32,8 @@ pub fn create(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
 
 /// A temporary file in the directory of `path`.
 pub fn create_temporary_beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
-    Ok(kctl_net::file::beside(path, 0o644).map_err(|e| write_error(path, option, &e))?)
+    Ok(kctl_net::file::create_temp_beside(path, 0o644)
+        .map_err(|e| write_error(path, option, &e))?)
 }
 
 fn write_error(path: &Path, option: &str, error: &io::Error) -> Fault {

@@ -13,7 +13,7 @@ mod wrap;
 
 use std::fmt;
 
-use kctl_package::{LoadedPackage, Package, Token, plugin_name, refused, tokens};
+use kctl_package::{LoadedPackage, Package, Token, packing_error, parse_plugin_name, tokenize};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -69,7 +69,7 @@ pub fn make(
     priority: Option<i32>,
 ) -> Result<LoadedPackage, Fault> {
     let old = loaded.package.plugin.clone();
-    let name = name.map(plugin_name).transpose();
+    let name = name.map(parse_plugin_name).transpose();
     let name = name
         .map_err(|e| e.hint("choose another name for --as"))?
         .filter(|name| *name != old);
@@ -95,8 +95,9 @@ pub fn make(
         },
         _ => fault,
     };
-    let load =
-        |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
+    let load = |loaded: &LoadedPackage| {
+        inspect(loaded).map_err(|e| packing_error(Code::IO, e.to_string()))
+    };
 
     if let Some(name) = &name {
         ensure_no_singleton(&loaded.package).map_err(add_context)?;
@@ -148,7 +149,7 @@ fn unsupported(why: String, hint: &str) -> Fault {
 
 fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
     let is_empty = |source: &[u8]| {
-        tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
+        tokenize(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')]
     };
     for (name, what) in SINGLETONS {
         if let Some((path, _)) = find_module(package, name).filter(|(_, source)| !is_empty(source))
@@ -225,7 +226,7 @@ fn edit_module(
 ) -> Result<Package, Fault> {
     let target = find_module(package, name)
         .map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
-    let files = package.placed().map(|(path, source)| {
+    let files = package.installed_files().map(|(path, source)| {
         let source = if Some(&path) == target.as_ref() {
             change(source)
         } else {

@@ -54,7 +54,7 @@ pub async fn run(
         if request.changes_plugins {
             warn_of_other_nodes(&kong);
         }
-        if request.is_watched && !gateway.knows_past() {
+        if request.is_watched && !gateway.has_traffic_history() {
             eprintln!(
                 "… measuring the traffic for {BASELINE:?}, because Kong has no access log with times"
             );

@@ -230,7 +230,7 @@ fn describe_wait(wait: &WaitingOn) -> String {
 
 /// What clients get from the former release and from the new one, as a table. Empty until a node runs the new one.
 pub fn render_traffic_table(view: &OperationView) -> String {
-    let sides = evidence::sides(view)
+    let sides = evidence::traffic_rows(view)
         .into_iter()
         .map(|side| std::iter::once(side.title).chain(side.figures).collect());
     let head = std::iter::once("release")

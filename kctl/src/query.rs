@@ -7,7 +7,7 @@ use kctl_shared::proto::v1::{
     CallerView, ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest,
     ListPluginsRequest, NodeView, PluginView, WhoAmIRequest,
 };
-use kctl_shared::spec::Shipped;
+use kctl_shared::spec::KongLibraries;
 use kctl_shared::version::kong_numbers;
 
 use crate::client::{AuthApi, Client, ClusterApi, NodeApi, PluginApi};
@@ -84,7 +84,7 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
             .unary(NodeApi::get, request)
             .await
             .unwrap_or_default();
-        let shipped = Shipped {
+        let shipped = KongLibraries {
             rocks: node.kong_rocks,
             modules: node.kong_modules.into_iter().collect(),
         };

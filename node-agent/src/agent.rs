@@ -39,7 +39,7 @@ use crate::action::Action;
 use crate::boot_gate::fallback;
 use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
-use crate::packages::{Links, Packages};
+use crate::packages::{LinkTargets, Packages};
 use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use crate::repairs::Repairs;
 use crate::status;
@@ -126,7 +126,7 @@ impl Agent {
             let (observed_at, kong) = match recent_observation {
                 Some(observation) => observation,
                 None => {
-                    self.gateway.tend_servers().await;
+                    self.gateway.maintain_servers().await;
                     (Instant::now(), self.gateway.observe().await)
                 }
             };
@@ -249,7 +249,7 @@ impl Agent {
             .err();
         let stored = self.packages.stored();
         let mut observed = NodeObservation {
-            conflicts: self.packages.conflicts(&stored, &record.proven),
+            conflicts: self.packages.find_conflicts(&stored, &record.proven),
             stored,
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
@@ -257,21 +257,21 @@ impl Agent {
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             takeovers: record.takeovers.clone(),
-            idle_link_dirs: false,
+            has_idle_link_dirs: false,
             notices: self
                 .packages
                 .notices()
                 .into_iter()
                 .chain(fallback::notice(record))
                 .collect(),
-            found: self.packages.found(&kong, record),
+            found: self.packages.discover(&kong, record),
             held: record.held.clone(),
             kong,
-            damaged: self.packages.damaged(),
+            damaged: self.packages.find_damaged(),
             tainted: record.tainted.clone(),
             last_reload: record.last_reload,
             policy: self.policy,
-            traffic: record.traffic,
+            drain_state: record.traffic,
             hook_failure: self.balancer.failure(),
             repairs_stopped: None,
         };
@@ -282,7 +282,7 @@ impl Agent {
             proof_failure,
             Timestamp::now(),
         );
-        observed.idle_link_dirs = !self
+        observed.has_idle_link_dirs = !self
             .packages
             .idle_link_dirs(&link_dirs_in_use(&observed))
             .is_empty();
@@ -443,15 +443,20 @@ impl Agent {
     }
 
     /// Creates a new link directory for `wanted`.
-    fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
+    fn link(
+        &mut self,
+        wanted: &WantedPlugins,
+        links: LinkTargets,
+    ) -> Result<Option<PathBuf>, Failure> {
         self.packages
-            .link(self.ledger.reserve_link_dir_number(), wanted, links)
+            .create_link_dir(self.ledger.reserve_link_dir_number(), wanted, links)
     }
 
     /// Deletes the link directories that nothing uses, and ends the plugin servers that only they needed.
     async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
-        self.gateway.tend_servers().await;
-        self.packages.collect(&link_dirs_in_use(observed))
+        self.gateway.maintain_servers().await;
+        self.packages
+            .delete_idle_link_dirs(&link_dirs_in_use(observed))
     }
 
     /// Undoes a placement. `plugin_stays` means that another release of the plugin remains.
@@ -482,7 +487,9 @@ impl Agent {
     fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
         tracing::info!(%plugin, %grant, %why, "waiting");
         self.ledger.update("ledger.waits", |record| {
-            record.attempts.wait(plugin, grant, why, Timestamp::now())
+            record
+                .attempts
+                .retry_later(plugin, grant, why, Timestamp::now())
         });
     }
 }

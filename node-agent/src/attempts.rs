@@ -246,8 +246,11 @@ impl Attempts {
 
     /// Like [`Self::give_up`], for a preflight. If Kong's message names some of the plugins, only
     /// these are tried alone next.
-    // RENAME: record_failed_preflight
-    pub fn reject(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
+    pub fn record_failed_preflight(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        failure: &Failure,
+    ) -> bool {
         let mut suspects = plugins.clone();
         suspects.retain(|plugin, grant| {
             failure.message.contains(plugin.as_str()) && !self.must_go_alone(plugin, *grant)
@@ -274,8 +277,7 @@ impl Attempts {
     }
 
     /// Records why the plugin waits, and schedules its next try.
-    // RENAME: retry_later
-    pub fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
+    pub fn retry_later(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
         let attempt = self.entry(plugin, grant);
         let max_pause = if why.code == Code::DATABASE_UNREACHABLE {
             DATABASE_PAUSE_MS

@@ -35,13 +35,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 
-use crate::config::{Config, duration};
+use crate::config::{Config, parse_duration};
 use crate::gateway::kong::{Kong, Limits, LoadVerdict};
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{stale_sockets, start_environment};
 use crate::gateway::{KongObservation, Runtime as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
-use crate::packages::{Links, Packages};
+use crate::packages::{LinkTargets, Packages};
 use fallback::Fallback;
 use files::Files;
 pub use obstacle::Obstacle;
@@ -59,7 +59,7 @@ pub fn command(daemon: Daemon) -> Command {
     let wait = Arg::new("wait")
         .long("wait")
         .default_value("30s")
-        .value_parser(duration);
+        .value_parser(parse_duration);
     daemon
         .command()
         .about("Prepares plugin files and kong.conf before Kong starts, then exits")
@@ -76,10 +76,10 @@ pub fn command(daemon: Daemon) -> Command {
 
 /// Runs the boot gate; exit code 0 when Kong may start.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
-    daemon.main_of(command(daemon), args, |args, config, shutdown| {
+    daemon.run_main(command(daemon), args, |args, config, shutdown| {
         let options = BootGateOptions::from_args(args);
         async move {
-            let prepare = async { gate(&Config::load(&config)?, &options).await };
+            let prepare = async { prepare_node(&Config::load(&config)?, &options).await };
             let outcome = tokio::select! {
                 () = shutdown.cancelled() => {
                     let fault = Fault::new(Code::INTERRUPTED, "interrupted before the node was ready");
@@ -94,11 +94,11 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 
 /// Prints the outcome if Kong may start. Otherwise returns the fault that keeps Kong down.
 fn print_outcome(
-    outcome: Result<Prepared, Obstacle>,
+    outcome: Result<BootOutcome, Obstacle>,
     options: &BootGateOptions,
 ) -> Result<(), Fault> {
     match outcome {
-        Ok(Prepared {
+        Ok(BootOutcome {
             sentence, untested, ..
         }) => match untested {
             None => println!("✔ {sentence}; Kong may start"),
@@ -134,8 +134,7 @@ pub struct BootGateOptions {
     pub fallback: Option<Fallback>,
     /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a migration job.
     pub registers: bool,
-    // RENAME: next_step
-    pub then: NextStep,
+    pub next_step: NextStep,
 }
 
 /// What the caller of the boot gate does next.
@@ -158,19 +157,19 @@ impl BootGateOptions {
             best_effort: args.get_flag("best-effort"),
             fallback: None,
             registers: true,
-            then: NextStep::Exits,
+            next_step: NextStep::Exits,
         }
     }
 
     /// Whether the gate goes on without a spec or a release. A container's kong.conf is new, so leaving it unchanged would lose
     /// the plugins that the node has.
     fn may_start_incomplete(&self) -> bool {
-        self.best_effort && self.then == NextStep::StartsKong
+        self.best_effort && self.next_step == NextStep::StartsKong
     }
 
     /// The end of a hint: how to start Kong despite the error.
     fn override_hint(&self) -> &'static str {
-        match self.then {
+        match self.next_step {
             NextStep::Exits => "or let Kong start unchanged: --best-effort",
             NextStep::StartsKong => {
                 "or name a directory of `kctl plugin export` in KCTL_FALLBACK_DIR; \
@@ -182,8 +181,7 @@ impl BootGateOptions {
 
 /// What Kong will start with.
 #[derive(Clone, Debug)]
-// RENAME: BootOutcome
-pub struct Prepared {
+pub struct BootOutcome {
     /// One line for the user: which plugins, from which source, and whether kong.conf changed.
     pub sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
@@ -195,7 +193,7 @@ pub struct Prepared {
     pub plugins: WantedPlugins,
 }
 
-impl Prepared {
+impl BootOutcome {
     /// What Kong starts with after a failed gate.
     pub fn nothing() -> Self {
         Self {
@@ -225,22 +223,24 @@ impl Prepared {
 /// # Errors
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
-// RENAME: prepare_node
-pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared, Obstacle> {
+pub async fn prepare_node(
+    config: &Config,
+    options: &BootGateOptions,
+) -> Result<BootOutcome, Obstacle> {
     let kong_config = config.kong()?;
-    if options.then == NextStep::Exits {
-        stale_sockets::sweep(&kong_config.prefix).await;
+    if options.next_step == NextStep::Exits {
+        stale_sockets::remove_all(&kong_config.prefix).await;
     }
     let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => {
-            return check_beside_agent(config).map(Prepared::unchanged);
+            return check_beside_agent(config).map(BootOutcome::unchanged);
         }
         opened => opened?.start(&config.node),
     };
     let kong = Kong::with_limits(kong_config, Limits::default());
     let observed = kong.observe().await;
     if observed.facts.master_pid != 0 {
-        return Ok(Prepared::unchanged(
+        return Ok(BootOutcome::unchanged(
             "Kong is already running; nothing was changed",
         ));
     }
@@ -257,8 +257,8 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     } = look_up_spec(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
     // A container goes on even then: its kong.conf is new, and needs the plugins that the node keeps.
-    if is_released(record) && options.then == NextStep::Exits {
-        return Ok(Prepared::unchanged(DECOMMISSIONED_MESSAGE));
+    if is_released(record) && options.next_step == NextStep::Exits {
+        return Ok(BootOutcome::unchanged(DECOMMISSIONED_MESSAGE));
     }
     let spec =
         choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
@@ -277,7 +277,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     let managed_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
     // Put the files in place.
-    let packages = Packages::of(config)?;
+    let packages = Packages::from_config(config)?;
     let signed = match &spec {
         Some(spec) => Some(&spec.signed),
         None => fallback.map(|fallback| &fallback.signed),
@@ -297,7 +297,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     packages
         .deploy(&wanted)
         .await
-        .map_err(fault)
+        .map_err(to_fault)
         .map_err(Obstacle::from_file_fault)?;
     let untested = link_and_test(
         &kong,
@@ -305,7 +305,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
         &mut ledger,
         &mut wanted,
         observed.conf_link_dir,
-        options.then,
+        options.next_step,
     )
     .await?;
 
@@ -315,19 +315,19 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
         record.takes_over = spec.is_none();
         record.fallback = fallback.map(|fallback| fallback.releases.clone());
     });
-    let has_conf_changed = match kong.arrange(&wanted).await {
+    let has_conf_changed = match kong.configure_next_start(&wanted).await {
         Ok(has_conf_changed) => has_conf_changed,
         Err(failure) if failure.code == Code::KONG_RUNNING => {
-            return Ok(Prepared::unchanged(failure.message));
+            return Ok(BootOutcome::unchanged(failure.message));
         }
         Err(failure) => return Err(failure.into()),
     };
     ledger.update("ledger.arranged", |record| match &spec {
-        Some(spec) => plan::arranged(record, spec, &wanted, config.ephemeral),
+        Some(spec) => plan::record_arranged(record, spec, &wanted, config.ephemeral),
         None => record.proven = wanted.clone(),
     });
 
-    Ok(Prepared {
+    Ok(BootOutcome {
         sentence: describe_outcome(
             &wanted,
             no_spec_reason.as_ref(),
@@ -366,7 +366,7 @@ fn choose_plugins(
         (None, Some(trouble)) => return Err(trouble.clone().into()),
         (None, None) => Vec::new(),
     };
-    let plan = match (spec, options.then) {
+    let plan = match (spec, options.next_step) {
         (Some(spec), NextStep::Exits) => plan::plan(spec, record, &conf_plugins),
         (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
         (None, _) => plan::without_spec(record, options.fallback.as_ref(), options.best_effort),
@@ -389,8 +389,8 @@ async fn link_and_test(
 ) -> Result<Option<Failure>, Obstacle> {
     let environment = start_environment::own();
     if next_step == NextStep::Exits {
-        start_environment::check(&environment, wanted)
-            .map_err(fault)
+        start_environment::check_no_override(&environment, wanted)
+            .map_err(to_fault)
             .map_err(Obstacle::Plugin)?;
     }
 
@@ -399,8 +399,12 @@ async fn link_and_test(
     wanted.link_dir = match reusable_link_dir {
         Some(link_dir) => Some(link_dir),
         None => packages
-            .link(ledger.reserve_link_dir_number(), wanted, Links::Placed)
-            .map_err(fault)
+            .create_link_dir(
+                ledger.reserve_link_dir_number(),
+                wanted,
+                LinkTargets::Placed,
+            )
+            .map_err(to_fault)
             .map_err(Obstacle::from_file_fault)?,
     };
 
@@ -430,7 +434,7 @@ async fn test_plugins(
         LoadVerdict::Untested(why) => Some(why),
         LoadVerdict::Rejected(failure) => return Err(failure),
     };
-    if let Some(doubt) = kong.identity().doubt() {
+    if let Some(doubt) = kong.identity().guess_note() {
         tracing::warn!("{doubt}");
     }
     Ok(untested)
@@ -481,8 +485,7 @@ fn is_released(record: &LedgerState) -> bool {
 }
 
 /// The failure, with a hint to look its code up.
-// RENAME: to_fault
-pub(crate) fn fault(failure: Failure) -> Fault {
+pub(crate) fn to_fault(failure: Failure) -> Fault {
     let hint = format!("kctl explain {}", failure.code);
     Fault::new(failure.code, failure.message).hint(hint)
 }
@@ -498,10 +501,10 @@ fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
         return Err(not_ready("the agent has no spec yet"));
     };
 
-    let kong = Kong::beside(config.kong()?, Limits::default());
-    let (names, link_dir) = kong.written().map_err(fault)?;
+    let kong = Kong::without_cleanup(config.kong()?, Limits::default());
+    let (names, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
     let plan = plan::plan(&spec, &record, &names);
-    let packages = Packages::beside(&config.lua_dir);
+    let packages = Packages::read_only(&config.lua_dir);
 
     for (plugin, release) in &plan.wanted.listed {
         if !names.iter().any(|name| name == plugin.as_str()) {
@@ -520,7 +523,7 @@ fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
         .is_some_and(|link_dir| packages.links_exactly(link_dir, &plan.wanted));
     let is_linked_in_former_dir = match (&link_dir, &config.former_lua_dir) {
         (Some(link_dir), Some(former)) => {
-            Packages::beside(former).links_exactly(link_dir, &plan.wanted)
+            Packages::read_only(former).links_exactly(link_dir, &plan.wanted)
         }
         _ => false,
     };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Network, Tcp, dialer};
-use kctl_net::tls::{Keys, Material, Token, certify, fingerprint, join_token, new_key};
+use kctl_net::tls::{Keys, Material, Token, fingerprint, join_token, new_key, request_certificate};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -72,8 +72,7 @@ fn read_operator_files(files: &TlsFiles) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `TOKEN_MISTYPED`.
-// RENAME: read_join_token
-pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
+pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
     let Some(mut token) = join_token(config.join_token.as_deref())? else {
         return Ok(None);
     };
@@ -92,8 +91,8 @@ pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
 /// Whether the node has a token but no certificate yet. Such a node has never registered.
 pub fn has_to_join(config: &Config) -> bool {
     let lacks_certificate =
-        Certificates::stored(config).is_ok_and(|stored| stored.keys.holder().is_none());
-    lacks_certificate && matches!(token(config), Ok(Some(_)))
+        Certificates::load(config).is_ok_and(|stored| stored.keys.holder().is_none());
+    lacks_certificate && matches!(read_join_token(config), Ok(Some(_)))
 }
 
 impl Certificates {
@@ -117,7 +116,7 @@ impl Certificates {
         nonce: &str,
         network: Arc<dyn Network>,
     ) -> Result<Self, Fault> {
-        let certificates = Self::stored(config)?;
+        let certificates = Self::load(config)?;
         if matches!(certificates.source, Source::Operator(_)) {
             return Ok(certificates);
         }
@@ -132,9 +131,10 @@ impl Certificates {
         match certificates.check(config, nonce) {
             // Keep the token in case the cluster rejects the certificate.
             Ok(()) => {
-                *certificates.unused_token.lock() = token(config).ok().flatten().map(credentials)
+                *certificates.unused_token.lock() =
+                    read_join_token(config).ok().flatten().map(credentials)
             }
-            Err(fault) => match token(config)? {
+            Err(fault) => match read_join_token(config)? {
                 Some(token) => {
                     tracing::info!(why = fault.message, "using the join token");
                     certificates.join(credentials(token)).await?;
@@ -150,8 +150,7 @@ impl Certificates {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
-    // RENAME: load
-    pub fn stored(config: &Config) -> Result<Self, Fault> {
+    pub fn load(config: &Config) -> Result<Self, Fault> {
         let node = config.node.clone();
         if config.tls.cert_file.is_some() {
             return Self::new(
@@ -176,7 +175,7 @@ impl Certificates {
             network,
         } = credentials;
         let subject = Subject::Node(self.node.clone());
-        let material = certify(network, &token, &subject, Vec::new(), nonce).await?;
+        let material = request_certificate(network, &token, &subject, Vec::new(), nonce).await?;
         self.adopt(material)
     }
 
@@ -202,7 +201,7 @@ impl Certificates {
     fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
         let why = match self.keys.holder() {
             None => "it has no certificate",
-            Some(holder) if !holder.fits(nonce) => {
+            Some(holder) if !holder.is_valid_for_nonce(nonce) => {
                 "its certificate belongs to a former installation"
             }
             Some(_) => return Ok(()),
@@ -221,8 +220,7 @@ impl Certificates {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
-    // RENAME: from_material
-    pub fn given(node: NodeId, material: Material) -> Result<Self, Fault> {
+    pub fn from_material(node: NodeId, material: Material) -> Result<Self, Fault> {
         Self::new(node, material, Source::Fixed)
     }
 
@@ -255,8 +253,7 @@ impl Certificates {
     ///
     /// # Errors
     /// As [`Self::members`].
-    // RENAME: dialer_and_members
-    pub fn reach(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
+    pub fn dialer_and_members(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
         let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(self.keys());
         Ok((
             dialer.clone(),
@@ -315,7 +312,7 @@ impl Certificates {
         }
 
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let is_old = self.keys.are_old()
+        let is_old = self.keys.needs_renewal()
             && self
                 .last_renewal
                 .lock()

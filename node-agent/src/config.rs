@@ -148,15 +148,14 @@ fn default_forget_after() -> Duration {
 }
 
 fn deserialize_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    duration(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+    parse_duration(&String::deserialize(from)?).map_err(serde::de::Error::custom)
 }
 
 /// Reads `250ms`, `30s`, `5m` or `1h`.
 ///
 /// # Errors
 /// A sentence for people.
-// RENAME: parse_duration
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = text
         .parse::<jiff::SignedDuration>()
         .ok()
@@ -189,7 +188,7 @@ impl Config {
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config = Self::parse(&text, path)?;
-        if let Some(safe) = relocation::choose(&config.lua_dir, &config.state_dir) {
+        if let Some(safe) = relocation::choose_safe_lua_dir(&config.lua_dir, &config.state_dir) {
             config.former_lua_dir = Some(std::mem::replace(&mut config.lua_dir, safe));
         }
         Ok(config)
@@ -224,7 +223,7 @@ impl Config {
         config.signed_by = config
             .signed_by
             .iter()
-            .map(|key| signature::public_key(key))
+            .map(|key| signature::parse_public_key(key))
             .collect::<Result<_, _>>()?;
         if let Some(problem) = config.hooks.as_ref().and_then(Hooks::find_problem) {
             return Err(invalid(problem));

@@ -34,13 +34,13 @@ use std::process::{Command, ExitCode};
 
 use clap::{Arg, ArgAction, value_parser};
 use kctl_net::daemon::Daemon;
-use kctl_net::tls::JOIN_TOKEN;
+use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::process::Signal;
 
-use crate::boot_gate::{self, BootGateOptions, NextStep, Prepared};
-use crate::config::{Config, duration};
+use crate::boot_gate::{self, BootGateOptions, BootOutcome, NextStep};
+use crate::config::{Config, parse_duration};
 use crate::gateway::kong::KongConfig;
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::supervised::Stream;
@@ -75,7 +75,7 @@ pub fn command(daemon: Daemon) -> clap::Command {
     let wait = Arg::new("wait")
         .long("wait")
         .value_name("DURATION")
-        .value_parser(duration);
+        .value_parser(parse_duration);
     daemon
         .command()
         .bin_name("kctl node-agent run")
@@ -96,7 +96,7 @@ pub fn command(daemon: Daemon) -> clap::Command {
 
 /// Runs `run`. The process ends with the exit code of the command, or with 1 if the command was not started.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
-    daemon.main_of(command(daemon), args, |args, file, _| {
+    daemon.run_main(command(daemon), args, |args, file, _| {
         let command_line: Vec<OsString> = args
             .get_many("command")
             .into_iter()
@@ -121,7 +121,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 /// Prepares the container and runs the user's command. Returns its exit code.
 async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault> {
     let mut signals = Signals::listen()?;
-    let variables: Variables = process::in_text(std::env::vars_os()).collect();
+    let variables: Variables = process::utf8_variables(std::env::vars_os()).collect();
     let invocation = Invocation::of(command_line);
     let mut settings = Settings::read(options, &variables)?;
     let kong = KongSettings::read(
@@ -164,7 +164,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         best_effort,
         fallback,
         registers: is_node,
-        then: NextStep::StartsKong,
+        next_step: NextStep::StartsKong,
     };
     let prepared = match pass_boot_gate(config, &gate, &mut signals).await? {
         GateEnd::Passed(prepared) => prepared,
@@ -181,7 +181,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
 }
 
 enum GateEnd {
-    Passed(Prepared),
+    Passed(BootOutcome),
     /// A stop signal arrived first.
     Interrupted(Signal),
 }
@@ -194,7 +194,7 @@ async fn pass_boot_gate(
 ) -> Result<GateEnd, Fault> {
     let end = tokio::select! {
         signal = signals.next_stop() => Ok(GateEnd::Interrupted(signal)),
-        outcome = boot_gate::gate(config, gate) => {
+        outcome = boot_gate::prepare_node(config, gate) => {
             let outcome = outcome.map_err(boot_gate::Obstacle::into_fault);
             announce(outcome, gate).map(GateEnd::Passed)
         }
@@ -219,7 +219,7 @@ impl Container<'_> {
     /// Runs a job. Usually the job replaces this process; [`job`] tells when it has to be watched.
     async fn run_job(
         &self,
-        prepared: &Prepared,
+        prepared: &BootOutcome,
         gate: &BootGateOptions,
         mut signals: Signals,
     ) -> Result<i32, Fault> {
@@ -245,7 +245,7 @@ impl Container<'_> {
     /// Runs Kong and its agent under the supervisor, until Kong ends.
     async fn run_node(
         &self,
-        prepared: &Prepared,
+        prepared: &BootOutcome,
         agent_toml: &str,
         prefix: PathBuf,
         options: &Options,
@@ -290,7 +290,7 @@ impl Container<'_> {
         let mut command = Command::new(self.command_line.first().cloned().unwrap_or_default());
         command
             .args(self.command_line.iter().skip(1))
-            .env_remove(JOIN_TOKEN)
+            .env_remove(JOIN_TOKEN_VAR)
             .env_remove(settings::JOIN_TOKEN_FILE);
         // The hook would start a second `run` inside this one.
         if install::is_hooked(&self.variables) {
@@ -305,16 +305,16 @@ impl Container<'_> {
         Ok(command)
     }
 
-    async fn explain_failure(&self, prepared: &Prepared) {
+    async fn explain_failure(&self, prepared: &BootOutcome) {
         let stderr = Stderr::read(&self.directory.copy_of(Stream::Error));
         failed_start::explain(&self.config, prepared, &stderr).await;
     }
 }
 
 /// The Kong of the `run` in this container, and the copy of its standard error.
-// RENAME: find_running_kong
-pub fn running() -> Option<(KongConfig, PathBuf)> {
-    let directory = Directory::find_in_use(&process::in_text(std::env::vars_os()).collect())?;
+pub fn find_running_kong() -> Option<(KongConfig, PathBuf)> {
+    let directory =
+        Directory::find_in_use(&process::utf8_variables(std::env::vars_os()).collect())?;
     let agent_toml = std::fs::read_to_string(directory.agent_config()).ok()?;
     let kong = Config::parse(&agent_toml, &directory.agent_config())
         .ok()?
@@ -324,7 +324,10 @@ pub fn running() -> Option<(KongConfig, PathBuf)> {
 }
 
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
-fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<Prepared, Fault> {
+fn announce(
+    prepared: Result<BootOutcome, Fault>,
+    gate: &BootGateOptions,
+) -> Result<BootOutcome, Fault> {
     let prepared = match prepared {
         Ok(prepared) if prepared.is_degraded(gate.best_effort) => prepared,
         Ok(prepared) => {
@@ -333,7 +336,7 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
         }
         Err(fault) if gate.best_effort => {
             tracing::warn!(hint = fault.hint, "{fault}");
-            Prepared::nothing()
+            BootOutcome::nothing()
         }
         Err(fault) => return Err(fault),
     };

@@ -35,8 +35,7 @@ impl DirectoryLock {
     ///
     /// # Errors
     /// `AGENT_RUNNING`.
-    // RENAME: acquire
-    pub fn on(directories: &[&Path]) -> Result<Self, Fault> {
+    pub fn acquire(directories: &[&Path]) -> Result<Self, Fault> {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut held = Vec::new();
         for directory in directories {
@@ -90,7 +89,7 @@ impl LockFile {
     pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
         let place = Place::inside(directory)
             .map_err(TryLockError::Error)?
-            .beside(LOCK_FILE);
+            .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
         if !try_lock(&directory) && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
@@ -202,25 +201,25 @@ mod tests {
         let one = dir.path().join("a");
         let other = dir.path().join("b");
         std::fs::create_dir(&one).unwrap();
-        let first = DirectoryLock::on(&[&one, &other]).unwrap();
+        let first = DirectoryLock::acquire(&[&one, &other]).unwrap();
         assert_eq!(
-            DirectoryLock::on(&[&other, &one]).unwrap_err().code,
+            DirectoryLock::acquire(&[&other, &one]).unwrap_err().code,
             Code::AGENT_RUNNING
         );
         drop(first);
-        let _second = DirectoryLock::on(&[&one]).unwrap();
+        let _second = DirectoryLock::acquire(&[&one]).unwrap();
     }
 
     #[test]
     fn a_lock_that_is_released_a_moment_later_is_taken() {
         let dir = tempfile::tempdir().unwrap();
-        let first = DirectoryLock::on(&[dir.path()]).unwrap();
+        let first = DirectoryLock::acquire(&[dir.path()]).unwrap();
         std::thread::scope(|threads| {
             threads.spawn(|| {
                 std::thread::sleep(POLL_INTERVAL * 3);
                 drop(first);
             });
-            let _second = DirectoryLock::on(&[dir.path()]).unwrap();
+            let _second = DirectoryLock::acquire(&[dir.path()]).unwrap();
         });
     }
 }

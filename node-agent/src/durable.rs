@@ -12,7 +12,7 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
-pub use faults::pass;
+pub use faults::fault_point;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -43,8 +43,7 @@ pub const STEPS: &[(&str, &[&str])] = &[
 ];
 
 /// Steps that happen only after a failure, or with a Kong that is restarted.
-// RENAME: RARE_STEPS
-pub const SELDOM: &[&str] = &[
+pub const RARE_STEPS: &[&str] = &[
     "ledger.failed",
     "ledger.waits",
     "ledger.worked",
@@ -109,7 +108,7 @@ pub fn make_directories(path: &Path) -> io::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         other => {
             other?;
-            faults::created(path);
+            faults::record_creation(path);
             fs::set_permissions(path, fs::Permissions::from_mode(0o755))
         }
     }
@@ -148,8 +147,8 @@ pub fn write_like(
     let file = write_unsynced(step, path, bytes, 0o600)?;
     copy_access(model, &file)?;
     sync(&file);
-    faults::synced(path);
-    pass(step, "synced")
+    faults::record_sync(path);
+    fault_point(step, "synced")
 }
 
 /// Gives `file` the owner and the permissions of `model`.
@@ -160,17 +159,17 @@ pub(crate) fn copy_access(model: &fs::Metadata, file: &File) -> io::Result<()> {
 
 /// Writes a new file without syncing it.
 fn write_unsynced(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
-    pass(step, "before")?;
+    fault_point(step, "before")?;
     let mut file = File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    faults::created(path);
+    faults::record_creation(path);
     file.write_all(bytes)?;
     file.set_permissions(fs::Permissions::from_mode(mode))?;
-    faults::written(path);
-    pass(step, "written")?;
+    faults::record_write(path);
+    fault_point(step, "written")?;
     Ok(file)
 }
 
@@ -185,8 +184,8 @@ pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) 
         .map(|(path, bytes)| write_unsynced(step, path, bytes, mode));
     sync_together(&handles.collect::<io::Result<Vec<_>>>()?);
     files.iter().try_for_each(|(path, _)| {
-        faults::synced(path);
-        pass(step, "synced")
+        faults::record_sync(path);
+        fault_point(step, "synced")
     })
 }
 
@@ -202,7 +201,7 @@ pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
     sync_together(&handles);
     directories
         .iter()
-        .for_each(|directory| faults::synced_directory(directory));
+        .for_each(|directory| faults::record_directory_sync(directory));
     Ok(())
 }
 
@@ -224,11 +223,11 @@ fn sync_together(files: &[File]) {
 /// # Errors
 /// Those of `symlink`.
 pub fn link(step: &'static str, target: &Path, path: &Path) -> io::Result<()> {
-    pass(step, "before")?;
+    fault_point(step, "before")?;
     symlink(target, path)?;
-    faults::created(path);
-    pass(step, "written")?;
-    pass(step, "synced")
+    faults::record_creation(path);
+    fault_point(step, "written")?;
+    fault_point(step, "synced")
 }
 
 /// Renames `from` to `to`, replacing what is there, and syncs both directories.
@@ -236,9 +235,9 @@ pub fn link(step: &'static str, target: &Path, path: &Path) -> io::Result<()> {
 /// # Errors
 /// Those of `rename`.
 pub fn rename(step: &'static str, from: &Path, to: &Path) -> io::Result<()> {
-    pass(step, "before")?;
-    renamed(from, to)?;
-    pass(step, "renamed")?;
+    fault_point(step, "before")?;
+    rename_unsynced(from, to)?;
+    fault_point(step, "renamed")?;
     let root = Path::new("/");
     let target_dir = to.parent().unwrap_or(root);
     let source_dir = from.parent().unwrap_or(root);
@@ -247,15 +246,14 @@ pub fn rename(step: &'static str, from: &Path, to: &Path) -> io::Result<()> {
         directories.push(source_dir.to_owned());
     }
     sync_directories(&directories)?;
-    pass(step, "done")
+    fault_point(step, "done")
 }
 
 /// Renames without a sync.
-// RENAME: rename_unsynced
-pub(crate) fn renamed(from: &Path, to: &Path) -> io::Result<()> {
-    let former = faults::former(to);
+pub(crate) fn rename_unsynced(from: &Path, to: &Path) -> io::Result<()> {
+    let former = faults::read_before_replacing(to);
     fs::rename(from, to)?;
-    faults::renamed(from, to, former);
+    faults::record_rename(from, to, former);
     Ok(())
 }
 
@@ -297,16 +295,18 @@ pub fn replace_all(files: &[Replacement<'_>]) -> io::Result<()> {
     // Sync before renaming, so that a power cut cannot leave a partial file under the final name.
     sync_together(&handles);
     for (file, temporary) in files.iter().zip(&temporaries) {
-        faults::synced(temporary);
-        pass(file.step, "synced")?;
+        faults::record_sync(temporary);
+        fault_point(file.step, "synced")?;
     }
 
     for (file, temporary) in files.iter().zip(&temporaries) {
-        renamed(temporary, file.path)?;
-        pass(file.step, "renamed")?;
+        rename_unsynced(temporary, file.path)?;
+        fault_point(file.step, "renamed")?;
     }
     sync_directories(&directories)?;
-    files.iter().try_for_each(|file| pass(file.step, "done"))
+    files
+        .iter()
+        .try_for_each(|file| fault_point(file.step, "done"))
 }
 
 /// Checks that each directory has room for `bytes` plus [`HEADROOM`].

@@ -77,7 +77,7 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
             return (subcommand.main)(DAEMON, args);
         }
     }
-    DAEMON.main_of(command(), args, |_, config_file, shutdown| async move {
+    DAEMON.run_main(command(), args, |_, config_file, shutdown| async move {
         run_daemon(Config::load(&config_file)?, shutdown).await
     })
 }
@@ -92,7 +92,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
         "the Kong of this node"
     );
     // A Kong that was never started has no prefix, so there is nothing to lock.
-    let _prefix_lock = DirectoryLock::on(&[&kong.prefix])?;
+    let _prefix_lock = DirectoryLock::acquire(&[&kong.prefix])?;
     let gateway = Arc::new(kong::Kong::new(kong));
 
     let upgrade_watcher = tokio::spawn({
@@ -142,8 +142,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let dialer = dialer(network, config.insecure).with_keys(certificates.keys());
     let control_plane = certificates.members(&config)?;
     let ledger = ledger.start(&config.node);
-    let packages = Packages::of(&config)?;
-    let _lua_dir_lock = DirectoryLock::on(&[&config.lua_dir])?;
+    let packages = Packages::from_config(&config)?;
+    let _lua_dir_lock = DirectoryLock::acquire(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
 
     // Observe Kong before the first message to the control plane, so that its first status is correct.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::schema::Schema;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::digest::Digest;
@@ -41,20 +41,20 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{
-    Entity, Failure, KongFacts, LatePlane, PreflightCheck, Purpose, Shipped, StepWord,
+    Entity, Failure, KongFacts, KongLibraries, LatePlane, PreflightCheck, Purpose, StepWord,
 };
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
 pub use crate::wanted::WantedPlugins;
 pub use admin_api::Credentials;
-pub(crate) use installation::resolve::extras_list;
+pub(crate) use installation::resolve::extras_list_path;
 pub use logs::error_log::Crash;
 pub use logs::uncaught::UncaughtError;
 
 /// Name, for messages, of a declarative configuration that is in no file.
-// RENAME: POSTED_CONFIG_NAME
-pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";
+pub(crate) const POSTED_CONFIG_NAME: &str =
+    "the configuration that was posted to this node's /config";
 
 /// The state of a node's Kong, read without changing anything.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,7 +62,7 @@ pub struct KongObservation {
     pub facts: KongFacts,
     pub dialect: Dialect,
     /// What the Kong on the disk ships.
-    pub shipped: Arc<Shipped>,
+    pub shipped: Arc<KongLibraries>,
     /// Names in the conf file's directive as the next `prepare` would read them (`bundled` included); `None` when the
     /// file cannot be read or parsed, with the reason in `trouble`.
     pub conf_plugins: Option<Vec<String>>,
@@ -88,8 +88,7 @@ pub struct KongObservation {
     /// Link directories that old workers may still read from.
     pub old_link_dirs: BTreeSet<PathBuf>,
     /// How many complete sets of workers the old ones amount to, rounded up.
-    // RENAME: old_worker_sets
-    pub old_sets: usize,
+    pub old_worker_sets: usize,
     /// Beside the old workers, the memory limit has no room for the workers of a change and of its rollback.
     pub lacks_memory: bool,
     /// What keeps the agent from reading or changing this Kong.
@@ -104,8 +103,7 @@ pub struct KongObservation {
     /// running workers may differ from the files in these names.
     pub unproven: BTreeSet<String>,
     /// What else users should know, such as a Kong that must restart for every change, or a plugin server that is down.
-    // RENAME: warnings
-    pub limits: Vec<Failure>,
+    pub warnings: Vec<Failure>,
 }
 
 /// What the spec says about a change, besides its plugins.
@@ -178,8 +176,7 @@ pub struct TrafficSample {
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
     /// Only in the first sample.
-    // RENAME: history
-    pub past: Option<Past>,
+    pub history: Option<LogHistory>,
     /// Why errors may be missing.
     pub unreadable: Option<String>,
     /// Kong restarts for every change.
@@ -193,14 +190,12 @@ pub struct TrafficSample {
 pub struct ServerExit {
     pub plugin: PluginName,
     pub release: Digest,
-    // RENAME: message
-    pub words: String,
+    pub message: String,
 }
 
 /// What Kong's logs tell of the time before the agent started. Each list is in the order of its log.
 #[derive(Clone, Debug, Default)]
-// RENAME: LogHistory
-pub struct Past {
+pub struct LogHistory {
     /// The responses of each second, with the beginning of that second.
     pub answers: Vec<(Timestamp, Counts)>,
     pub errors: Vec<(Timestamp, UncaughtError)>,
@@ -253,8 +248,7 @@ pub trait Runtime: Send + Sync {
     /// Proves that the *running* Kong matches `wanted`: all workers are younger than the prepared configuration, `GET /`
     /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
     /// nothing.
-    // RENAME: prove_running
-    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
+    async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
 }
 
 /// Changes Kong's list of plugins.
@@ -304,8 +298,7 @@ pub trait Changes: Send + Sync {
 
     /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap enough to call before every
     /// observation.
-    // RENAME: maintain_servers
-    async fn tend_servers(&self);
+    async fn maintain_servers(&self);
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
     fn give_up_proof(&self);
@@ -332,8 +325,7 @@ pub trait Entities: Send + Sync {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure>;
 
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
-    // RENAME: declarative_source
-    fn declared_in(&self) -> Option<String>;
+    fn declarative_source(&self) -> Option<String>;
 
     /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None` when it has none. For
     /// display only.
@@ -349,8 +341,7 @@ pub trait Entities: Send + Sync {
     ///
     /// # Errors
     /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
-    // RENAME: check_can_detach
-    async fn may_detach(
+    async fn check_can_detach(
         &self,
         plugin: &PluginName,
         entities: &[Entity],
@@ -366,12 +357,10 @@ pub trait Entities: Send + Sync {
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure>;
 
     /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
-    // RENAME: record_data_planes
-    async fn remember_planes(&self) -> Result<(), Failure>;
+    async fn record_data_planes(&self) -> Result<(), Failure>;
 
     /// The data planes that do not run the present plugin entities yet.
-    // RENAME: find_late_data_planes
-    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure>;
+    async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure>;
 }
 
 /// Compares all of Kong's plugin entities with the configurations that kctl manages.
@@ -381,7 +370,7 @@ pub trait Configurations: Entities {
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Entities::scan`].
-    async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure>;
+    async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure>;
 
     /// The schema of a release that this node has run or tested.
     fn schema_of(&self, release: &Digest) -> Option<Schema>;
@@ -397,8 +386,7 @@ pub trait Configurations: Entities {
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
-    // RENAME: check_can_declare
-    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure>;
+    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure>;
 
     /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
     /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
@@ -412,12 +400,11 @@ pub trait Configurations: Entities {
 /// Measures what Kong's clients get.
 #[async_trait]
 pub trait Traffic: Send + Sync {
-    /// Asks Kong for the figures that its logs lack. The next [`Self::traffic`] has them, and the time that Kong took.
+    /// Asks Kong for the figures that its logs lack. The next [`Self::sample_traffic`] has them, and the time that Kong took.
     async fn read_gauges(&self, pace: Pace);
 
     /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
-    // RENAME: sample_traffic
-    fn traffic(&self) -> Option<TrafficSample>;
+    fn sample_traffic(&self) -> Option<TrafficSample>;
 
     /// The outage of Kong's database that may make requests fail now. It asks Kong nothing.
     fn database_outage(&self) -> Option<Failure>;

@@ -74,7 +74,7 @@ pub async fn say(config: &Config, ending: Ending) {
 /// Sends the goodbye, and retries while the cluster has no leader.
 async fn send_to_leader(config: &Config, ending: Ending) -> Result<(), Fault> {
     let record = Ledger::peek(&config.state_dir)?;
-    let (dialer, members) = Certificates::stored(config)?.reach(config)?;
+    let (dialer, members) = Certificates::load(config)?.dialer_and_members(config)?;
     let request = pb::GoodbyeRequest {
         node: config.node.to_string(),
         install_nonce: record.nonce,

@@ -32,9 +32,9 @@ pub use place::{Exposure, Place};
 /// Opens a regular file for reading.
 ///
 /// # Errors
-/// As [`Place::of`], [`Place::open`] and [`Place::check_readable`].
+/// As [`Place::resolve`], [`Place::open`] and [`Place::check_readable`].
 pub fn open(path: &Path) -> io::Result<File> {
-    let place = Place::of(path)?;
+    let place = Place::resolve(path)?;
     let file = place.open()?;
     for owner in place.link_owners() {
         place.check_readable(&file.metadata()?, &owner)?;
@@ -78,7 +78,7 @@ pub fn find_exposure(path: &Path) -> Option<Exposure> {
 /// A user other than root who owns the file or directory `path`, or a directory on the way to it.
 pub fn find_other_owner(path: &Path) -> Option<Rights> {
     path.ancestors()
-        .find_map(|path| Place::of(path).ok())?
+        .find_map(|path| Place::resolve(path).ok())?
         .other_owner()
         .map(Rights::of_owner)
 }

@@ -53,8 +53,7 @@ pub struct LedgerState {
     pub attempts: Attempts,
     /// Link directories up to this number may exist or have existed. The numbers are never reused.
     #[serde(rename = "generation")]
-    // RENAME: reserved_link_dirs
-    pub generation: u64,
+    pub reserved_link_dirs: u64,
     /// A reload has failed, and `proven` is not restored yet.
     #[serde(rename = "put_back_due")]
     pub rollback_due: bool,
@@ -126,7 +125,7 @@ impl LedgerState {
     fn inherit(&mut self, former: Self) {
         self.proven = former.proven;
         self.managed = former.managed;
-        self.generation = former.generation;
+        self.reserved_link_dirs = former.reserved_link_dirs;
         self.tainted = former.tainted;
     }
 
@@ -310,7 +309,7 @@ impl Ledger {
         };
         Ok(Self {
             path,
-            last_link_dir_number: record.generation,
+            last_link_dir_number: record.reserved_link_dirs,
             record,
             written: Vec::new(),
             _lock: lock,
@@ -347,7 +346,7 @@ impl Ledger {
     pub fn start(mut self, node: &NodeId) -> Self {
         self.record.node = Some(node.clone());
         self.record.restart();
-        self.last_link_dir_number = self.record.generation;
+        self.last_link_dir_number = self.record.reserved_link_dirs;
         self.write("ledger.start");
         self
     }
@@ -373,9 +372,9 @@ impl Ledger {
 
     /// A number that no link directory ever had. Numbers are reserved on the disk in blocks of `LINK_DIR_NUMBERS_PER_WRITE`.
     pub fn reserve_link_dir_number(&mut self) -> u64 {
-        if self.last_link_dir_number >= self.record.generation {
+        if self.last_link_dir_number >= self.record.reserved_link_dirs {
             self.update("ledger.generation", |record| {
-                record.generation += LINK_DIR_NUMBERS_PER_WRITE
+                record.reserved_link_dirs += LINK_DIR_NUMBERS_PER_WRITE
             });
         }
         self.last_link_dir_number += 1;
@@ -383,8 +382,7 @@ impl Ledger {
     }
 
     /// Makes a change that a crash may lose. The next [`Self::update`] writes it to the disk.
-    // RENAME: update_in_memory
-    pub fn remember(&mut self, change: impl FnOnce(&mut LedgerState)) {
+    pub fn update_in_memory(&mut self, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
     }
 

@@ -24,8 +24,7 @@ pub struct NextStart {
 
 impl NextStart {
     /// Records that kong.conf has `wanted` now, after a change of `plugin`.
-    // RENAME: record_arranged
-    pub fn arranged(
+    pub fn record_arranged(
         &mut self,
         plugin: &PluginName,
         grant: Grant,
@@ -44,8 +43,7 @@ impl NextStart {
     }
 
     /// Records each plugin of the spec whose release in `wanted` is not the `proven` one.
-    // RENAME: record_arranged_changes
-    pub fn arranged_changes(
+    pub fn record_arranged_changes(
         &mut self,
         spec: &NodeSpec,
         proven: &WantedPlugins,
@@ -54,7 +52,7 @@ impl NextStart {
     ) {
         for (plugin, PluginSpec { grant, .. }) in &spec.plugins {
             if wanted.listed.get(plugin) != proven.listed.get(plugin) {
-                self.arranged(plugin, *grant, wanted, attempts);
+                self.record_arranged(plugin, *grant, wanted, attempts);
             }
         }
     }

@@ -42,7 +42,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{DUMP, Failure, Placement};
+use kctl_shared::spec::{DUMP_FILE, Failure, Placement};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
@@ -50,9 +50,9 @@ use crate::config::Config;
 use crate::relocation;
 use crate::wanted::WantedPlugins;
 pub(crate) use discovered::build_go_artifact;
-pub(crate) use disk::failed;
+pub(crate) use disk::io_failure;
 use disk::make_dirs;
-pub use link_dir::Links;
+pub use link_dir::LinkTargets;
 use luarocks::Luarocks;
 pub use slot::read_extras;
 use slot::{Note, TREE_LUA_DIR, modules_dir, slot_path};
@@ -72,7 +72,7 @@ pub struct Packages {
 
 /// The plugin's own directory of a release with the method `store`.
 pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
-    Packages::beside(lua_dir).staged_dir(
+    Packages::read_only(lua_dir).staged_dir(
         plugin,
         &Placement {
             digest,
@@ -93,7 +93,7 @@ impl Packages {
                 bin: luarocks,
                 agent: None,
             },
-            ..Self::beside(root)
+            ..Self::read_only(root)
         })
     }
 
@@ -101,18 +101,16 @@ impl Packages {
     ///
     /// # Errors
     /// `LUA_DIR`.
-    // RENAME: from_config
-    pub fn of(config: &Config) -> Result<Self, Fault> {
+    pub fn from_config(config: &Config) -> Result<Self, Fault> {
         let mut packages = Self::open(&config.lua_dir, config.kong.luarocks.clone())?;
         packages.luarocks.agent = Some(config.clone().into());
-        relocation::bring_releases(config, &packages.staging_dir())
+        relocation::copy_releases(config, &packages.staging_dir())
             .map_err(|error| lua_dir_fault(&config.lua_dir, &error))?;
         Ok(packages)
     }
 
     /// Opens the directories read-only, while another process may work on them.
-    // RENAME: read_only
-    pub fn beside(root: &Path) -> Self {
+    pub fn read_only(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
             luarocks: Luarocks::default(),
@@ -133,7 +131,7 @@ impl Packages {
 
     fn create_staging_dir(&self) -> Result<TempDir, Failure> {
         let dir = self.staging_dir();
-        tempfile::tempdir_in(&dir).map_err(|e| failed("cannot work in", &dir, &e))
+        tempfile::tempdir_in(&dir).map_err(|e| io_failure("cannot work in", &dir, &e))
     }
 
     fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> RockTree<'a> {
@@ -217,7 +215,7 @@ impl Packages {
     }
 
     fn is_in_go(&self, plugin: &PluginName, placement: &Placement) -> bool {
-        placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP).is_file()
+        placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP_FILE).is_file()
     }
 
     fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
@@ -228,8 +226,7 @@ impl Packages {
     }
 
     /// Whether deploying `wanted` replaces files that `before` loads.
-    // RENAME: replaces_loaded_files
-    pub fn replaces(&self, wanted: &WantedPlugins, before: &WantedPlugins) -> bool {
+    pub fn replaces_loaded_files(&self, wanted: &WantedPlugins, before: &WantedPlugins) -> bool {
         before.listed.iter().any(|(plugin, old)| {
             let Some(new) = wanted.listed.get(plugin) else {
                 return false;

@@ -31,8 +31,7 @@ impl ProcessGroup {
     }
 
     /// Lowers the group's priority without starving it.
-    // RENAME: lower_priority
-    pub fn give_way(&self) {
+    pub fn lower_priority(&self) {
         let agent_niceness = rustix::process::getpriority_process(None).unwrap_or(0);
         if let Some(group) = self.0 {
             // If this fails, the command runs at the agent's priority.
@@ -41,8 +40,7 @@ impl ProcessGroup {
     }
 
     /// Gives up the group without killing it, so that processes which the command started go on.
-    // RENAME: detach
-    pub fn keep(mut self) {
+    pub fn detach(mut self) {
         self.0 = None;
     }
 }

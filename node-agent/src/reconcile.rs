@@ -60,8 +60,7 @@ pub struct NodeObservation {
     pub takeovers: Takeovers,
     /// Whether there are link directories that neither kong.conf, nor the prepared configuration, nor a proof
     /// names.
-    // RENAME: has_idle_link_dirs
-    pub idle_link_dirs: bool,
+    pub has_idle_link_dirs: bool,
     /// What the agent did not remove because it was not its own, and a start from the fallback.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
@@ -72,8 +71,7 @@ pub struct NodeObservation {
     /// Plugins that are listed or loaded, but that others installed.
     pub found: Vec<FoundPlugin>,
     pub policy: AgentPolicy,
-    // RENAME: drain_state
-    pub traffic: DrainState,
+    pub drain_state: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
     /// What a restored cluster had enabled; see [`crate::ledger::LedgerState`].
@@ -215,7 +213,7 @@ fn plan_actions(
 
     // Where the policy asks for it, drain the node before the reload. A rescue goes on if that fails.
     let must_drain = observed.policy.drains
-        && observed.traffic != DrainState::Out
+        && observed.drain_state != DrainState::Out
         && !(has_rescue && observed.hook_failure.is_some());
     match plan_reload(&awaiting_reload, &rounds, spec, observed, now) {
         Some(Action::Enact { plugins, .. }) if must_drain => {
@@ -228,7 +226,7 @@ fn plan_actions(
     }
 
     // Delete unused link directories only when nothing else is due and no old worker may still load from them.
-    if actions.is_empty() && observed.idle_link_dirs && observed.kong.facts.old_workers == 0 {
+    if actions.is_empty() && observed.has_idle_link_dirs && observed.kong.facts.old_workers == 0 {
         actions.push(Action::DeleteIdleLinkDirs);
     }
 
@@ -251,7 +249,8 @@ fn retain_unblocked(
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
-    awaiting_reload.retain(|round| old_workers::obstacle(round.plugin, spec, observed).is_none());
+    awaiting_reload
+        .retain(|round| old_workers::find_obstacle(round.plugin, spec, observed).is_none());
     let ready_plugins: BTreeSet<_> = awaiting_reload
         .iter()
         .map(|round| round.plugin.clone())
@@ -315,7 +314,7 @@ fn undrain(observed: &NodeObservation) -> Option<Action> {
 
 /// Whether a hook should run now to reach `target`. A hook that has just failed pauses first.
 fn is_hook_due(observed: &NodeObservation, target: DrainState) -> bool {
-    observed.policy.drains && observed.traffic != target && observed.hook_failure.is_none()
+    observed.policy.drains && observed.drain_state != target && observed.hook_failure.is_none()
 }
 
 /// Plans one reload for the plugins in `awaiting_reload`, or the preflight that it still needs.
@@ -415,8 +414,7 @@ pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -
 }
 
 /// How thorough a preflight the spec asks for.
-// RENAME: preflight_level
-pub fn how(spec: &PluginSpec) -> Preflight {
+pub fn preflight_level(spec: &PluginSpec) -> Preflight {
     if spec.boot {
         Preflight::Boot
     } else {
@@ -426,8 +424,7 @@ pub fn how(spec: &PluginSpec) -> Preflight {
 
 /// Proven plugins that the next reload would drop, because others removed them, or the settings that they need,
 /// from kong.conf.
-// RENAME: dropped_from_conf
-pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
+pub fn dropped_from_conf(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     observed
         .proven
         .listed
@@ -448,10 +445,11 @@ fn is_missing_in_conf(
     };
     let has_link_dir = kong.conf_link_dir == observed.proven.link_dir;
     let has_name = names.iter().any(|name| name == plugin.as_str());
-    let has_nginx_settings = kong
-        .conf_nginx
-        .as_ref()
-        .is_none_or(|nginx| release.sets().all(|setting| nginx.contains(setting)));
+    let has_nginx_settings = kong.conf_nginx.as_ref().is_none_or(|nginx| {
+        release
+            .applied_nginx_settings()
+            .all(|setting| nginx.contains(setting))
+    });
     let has_server = release.runtime.is_lua() || kong.conf_servers.contains(&release.digest);
     !(has_link_dir && has_name && has_nginx_settings && has_server)
 }

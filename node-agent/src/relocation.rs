@@ -20,8 +20,7 @@ use crate::guarded::{self, Place, find_exposure};
 const COPIED_FROM: &str = "copied-from";
 
 /// The directory to use in place of `lua_dir`; `None` if that is safe, or if no other is.
-// RENAME: choose_safe_lua_dir
-pub fn choose(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
+pub fn choose_safe_lua_dir(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
     let mut candidates = Vec::new();
     if state_dir == default_state_dir() {
         candidates.push(default_lua_dir());
@@ -54,8 +53,7 @@ fn is_copy_of(directory: &Path, former: &Path) -> bool {
 ///
 /// # Errors
 /// Those of the file system.
-// RENAME: copy_releases
-pub fn bring_releases(config: &Config, staging: &Path) -> io::Result<()> {
+pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
     let Config {
         lua_dir,
         former_lua_dir,

@@ -34,7 +34,7 @@ use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP, Failure};
+use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
 use serde::{Deserialize, Serialize};
 
 use crate::directory_lock::lock_with_timeout;
@@ -43,7 +43,7 @@ use crate::guarded;
 use crate::packages;
 use crate::rights::Rights;
 pub use clients::Clients;
-pub use control::START;
+pub use control::START_TIMEOUT;
 pub use output::Exits;
 
 const HOMES_DIR: &str = "run";
@@ -146,7 +146,7 @@ impl Server {
             id: home.file_name()?.to_str()?.to_owned(),
             ..self.clone()
         };
-        let is_of_release = match Self::at(home) {
+        let is_of_release = match Self::load(home) {
             Some(found) => found == sibling,
             None => sibling
                 .id
@@ -156,8 +156,7 @@ impl Server {
     }
 
     /// The server that is set up in `home`.
-    // RENAME: load
-    pub fn at(home: &Path) -> Option<Self> {
+    pub fn load(home: &Path) -> Option<Self> {
         let Record { plugin, digest, .. } = read_json(&home.join(RECORD_FILE))?;
         let lua_dir = home.parent()?.parent()?.to_owned();
         Some(Self {
@@ -170,7 +169,7 @@ impl Server {
 
     /// The server whose query command this is, if it is one of kctl's and is set up.
     pub fn of_query(command: &str) -> Option<Self> {
-        Self::at(&Self::home_in_query(command)?)
+        Self::load(&Self::home_in_query(command)?)
     }
 
     /// The home that a query command of kctl's names.
@@ -217,7 +216,7 @@ impl Server {
     /// The executable for this machine's architecture, which the release may lack.
     pub fn executable(&self) -> PathBuf {
         self.files().join(Architecture::executable_for(
-            Architecture::own_name(),
+            Architecture::native_name(),
             &self.plugin,
         ))
     }
@@ -268,7 +267,7 @@ impl Server {
     pub fn is_set_up(&self) -> bool {
         self.keeper().is_file()
             && self.work_dir().is_dir()
-            && Self::at(&self.home()).as_ref() == Some(self)
+            && Self::load(&self.home()).as_ref() == Some(self)
     }
 
     /// Its settings in the kong.conf of this version.
@@ -282,8 +281,7 @@ impl Server {
 
     /// Whether Kong reaches this server with the settings `found`. A start command that an older Kong
     /// needed does no harm.
-    // RENAME: matches_settings
-    pub fn fits(&self, found: &ServerSettings, kong: KongVersion) -> bool {
+    pub fn matches_settings(&self, found: &ServerSettings, kong: KongVersion) -> bool {
         let needed = self.settings(kong);
         if *found == needed {
             return true;
@@ -297,7 +295,7 @@ impl Server {
 
     /// A query command that starts no server.
     pub fn passive_query(&self) -> String {
-        format!("cat {}", shell_quote(&self.files().join(DUMP)))
+        format!("cat {}", shell_quote(&self.files().join(DUMP_FILE)))
     }
 
     /// Makes the home, or brings it up to date, durably. A running server gets other variables at its next start.
@@ -317,15 +315,15 @@ impl Server {
             return Ok(());
         }
         self.write_home(user, variables, prefix)
-            .map_err(|error| packages::failed("cannot set up", &self.home(), &error))
+            .map_err(|error| packages::io_failure("cannot set up", &self.home(), &error))
     }
 
     fn ensure_can_run(&self) -> Result<(), Failure> {
-        if !self.executable().is_file() && self.files().join(DUMP).is_file() {
+        if !self.executable().is_file() && self.files().join(DUMP_FILE).is_file() {
             let message = format!(
                 "this release of {} has no executable for {}",
                 self.plugin,
-                Architecture::own_name()
+                Architecture::native_name()
             );
             return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
         }
@@ -393,7 +391,7 @@ impl Server {
 
 /// Whether this version of Kong ignores a plugin server that has no start command.
 pub fn needs_start_command(kong: KongVersion) -> bool {
-    ((3, 1)..=(3, 4)).contains(&kong.line())
+    ((3, 1)..=(3, 4)).contains(&kong.major_minor())
 }
 
 /// Stops the server of a home, and deletes the home. Blocks.
@@ -401,10 +399,11 @@ pub fn needs_start_command(kong: KongVersion) -> bool {
 /// # Errors
 /// `PLACING_FAILED`.
 pub fn remove(home: &Path) -> Result<(), Failure> {
-    if let Some(server) = Server::at(home) {
+    if let Some(server) = Server::load(home) {
         server.stop();
     }
-    fs::remove_dir_all(home).map_err(|error| packages::failed("cannot delete", home, &error))?;
+    fs::remove_dir_all(home)
+        .map_err(|error| packages::io_failure("cannot delete", home, &error))?;
     let _others_remain = home.parent().map(fs::remove_dir);
     Ok(())
 }

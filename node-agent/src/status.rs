@@ -29,7 +29,7 @@ pub fn compose(
         kong: observed.kong.facts.clone(),
         shipped: observed.kong.shipped.clone(),
         found: observed.found.clone(),
-        drained: observed.traffic != DrainState::In,
+        drained: observed.drain_state != DrainState::In,
         conditions: node_conditions(observed, attempts, current_step.is_none()),
         ..NodeStatus::default()
     };
@@ -77,7 +77,7 @@ fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: boo
             }
         }
     }
-    conditions.extend(observed.kong.limits.iter().cloned());
+    conditions.extend(observed.kong.warnings.iter().cloned());
     conditions.extend(describe_drift(observed));
 
     if observed.rollback_due {
@@ -138,7 +138,7 @@ fn describe_drift(observed: &NodeObservation) -> Vec<Failure> {
     };
 
     let mut conditions = Vec::new();
-    for plugin in reconcile::undone(observed) {
+    for plugin in reconcile::dropped_from_conf(observed) {
         let message =
             format!("kong.conf was edited, and the next reload would drop {plugin}; {remedy}");
         conditions.push(Failure::new(Code::DRIFT_CONF, message));
@@ -179,7 +179,9 @@ mod tests {
         let spec = crate::test_spec::enabling(&plugin, &release);
         let why = Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
         let mut attempts = Attempts::default();
-        (0..2).for_each(|_| attempts.wait(&plugin, Grant::default(), why.clone(), Timestamp(0)));
+        (0..2).for_each(|_| {
+            attempts.retry_later(&plugin, Grant::default(), why.clone(), Timestamp(0))
+        });
         let waiting = |observed: &NodeObservation, current_step| {
             compose(Some(&spec), observed, &attempts, current_step).plugins[&plugin]
                 .waiting

@@ -22,8 +22,7 @@ impl Takeovers {
 
     /// Notes that the agent is about to change the plugin for `spec`. `is_takeover` is true if others
     /// have listed the plugin, and the agent did not manage it until now.
-    // RENAME: record_change
-    pub fn changing(&mut self, plugin: &PluginName, spec: &PluginSpec, is_takeover: bool) {
+    pub fn record_change(&mut self, plugin: &PluginName, spec: &PluginSpec, is_takeover: bool) {
         if is_takeover && spec.enabled.is_some() && !spec.operation.is_empty() {
             self.0.insert(plugin.clone(), spec.operation.clone());
         } else if self.0.get(plugin) != Some(&spec.operation) {

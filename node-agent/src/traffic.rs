@@ -179,7 +179,7 @@ impl Monitor {
     /// Takes a sample, and checks Kong's database if the sample has errors. Plugins throw errors as soon
     /// as the database is gone, and one error fails a change. So an outage must be known first.
     async fn take_sample(&self, gateway: &dyn Traffic) -> Option<TrafficSample> {
-        let sample = gateway.traffic()?;
+        let sample = gateway.sample_traffic()?;
         let is_watched = self.pace() >= Pace::Compared;
         let has_own_5xx = sample.counts.server_errors > sample.counts.upstream_errors;
         if (!sample.errors.is_empty() || (is_watched && has_own_5xx))

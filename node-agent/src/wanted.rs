@@ -37,8 +37,7 @@ impl WantedPlugins {
     }
 
     /// The listed releases that a plugin server runs.
-    // RENAME: go_releases
-    pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
+    pub fn go_releases(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
         self.listed
             .iter()
             .filter(|(_, release)| !release.runtime.is_lua())
@@ -48,7 +47,7 @@ impl WantedPlugins {
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
         self.listed
             .values()
-            .flat_map(ReleaseRef::sets)
+            .flat_map(ReleaseRef::applied_nginx_settings)
             .cloned()
             .collect()
     }

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use kctl_node_agent::gateway::WantedPlugins;
-use kctl_node_agent::packages::{Links, Packages};
+use kctl_node_agent::packages::{LinkTargets, Packages};
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
@@ -62,7 +62,7 @@ fn package(plugin: &str, version: &str) -> Package {
 }
 
 fn release(package: &Package, method: &Method) -> ReleaseRef {
-    ReleaseRef::new(package.version.clone(), package.digest()).by(method.clone())
+    ReleaseRef::new(package.version.clone(), package.digest()).with_method(method.clone())
 }
 
 fn shared_tree(dir: &Path) -> Method {
@@ -186,15 +186,20 @@ impl Node {
     }
 
     /// The link to the first plugin in a new link directory.
-    fn link_plugin(&self, number: u64, list: &[(&Package, &Method)], links: Links) -> PathBuf {
+    fn link_plugin(
+        &self,
+        number: u64,
+        list: &[(&Package, &Method)],
+        links: LinkTargets,
+    ) -> PathBuf {
         let link_dir = self
             .packages
-            .link(number, &wanted(list), links)
+            .create_link_dir(number, &wanted(list), links)
             .unwrap()
             .unwrap();
         assert_eq!(
             self.packages.links_exactly(&link_dir, &wanted(list)),
-            links == Links::Placed
+            links == LinkTargets::Placed
         );
         link_dir
             .join("kong/plugins")
@@ -235,7 +240,7 @@ async fn methods_in_the_agents_own_directory_place_and_remove() {
         assert_eq!(node.count_placements(&package), 1);
         assert!(node.is_intact(&package, method));
 
-        let link = node.link_plugin(number as u64, &[(&package, method)], Links::Placed);
+        let link = node.link_plugin(number as u64, &[(&package, method)], LinkTargets::Placed);
         let real_dir = fs::canonicalize(&link).unwrap();
         assert_eq!(list_files(&real_dir).len(), PLUGIN_FILES, "{method}");
         assert_readable(&node.path("lua"), &real_dir);
@@ -281,11 +286,11 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         assert_eq!(list_files(&plugin_dir).len(), PLUGIN_FILES);
         assert_readable(&root, &fs::canonicalize(&plugin_dir).unwrap());
         assert_eq!(
-            fs::canonicalize(node.link_plugin(1, &[(&old, &method)], Links::Placed)).unwrap(),
+            fs::canonicalize(node.link_plugin(1, &[(&old, &method)], LinkTargets::Placed)).unwrap(),
             fs::canonicalize(&plugin_dir).unwrap()
         );
         assert!(
-            node.link_plugin(2, &[(&old, &method)], Links::Kept)
+            node.link_plugin(2, &[(&old, &method)], LinkTargets::Staged)
                 .canonicalize()
                 .unwrap()
                 .starts_with(node.path("lua"))
@@ -295,7 +300,7 @@ async fn a_shared_tree_is_restored_after_install_upgrade_and_removal() {
         node.stage(&new, &method).await.unwrap();
         assert!(
             node.packages
-                .replaces(&wanted(&[(&new, &method)]), &wanted(&[(&old, &method)]))
+                .replaces_loaded_files(&wanted(&[(&new, &method)]), &wanted(&[(&old, &method)]))
         );
         node.deploy(&[(&new, &method)]).await.unwrap();
         let listed = run_luarocks(&root, &["list", "--porcelain"]);
@@ -695,7 +700,7 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
     // The method names the Lua root, or the plugin's directory itself.
     for (number, method) in [in_dir(&root), in_dir(&plugin_dir)].iter().enumerate() {
         node.stage(&package, method).await.unwrap();
-        let link = node.link_plugin(number as u64, &[(&package, method)], Links::Placed);
+        let link = node.link_plugin(number as u64, &[(&package, method)], LinkTargets::Placed);
         assert_eq!(
             link.canonicalize().unwrap(),
             plugin_dir.canonicalize().unwrap()
@@ -768,7 +773,7 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
     let root = node.path("tree");
     let by_hand = node.path("by-hand");
     let package = with_extra(package("hello", "1.0.0"), "return 1");
-    for (path, bytes) in package.placed() {
+    for (path, bytes) in package.installed_files() {
         write_file(&by_hand.join(path), bytes);
     }
     let path_method = Method::Path {
@@ -788,10 +793,13 @@ async fn every_method_places_links_and_removes_modules_beside_a_plugin() {
         node.deploy(&[(&package, method)]).await.unwrap();
         assert!(node.is_intact(&package, method), "{method}");
         let list = [(&package, method)];
-        for (number, links) in [(10 + number, Links::Kept), (20 + number, Links::Placed)] {
+        for (number, links) in [
+            (10 + number, LinkTargets::Staged),
+            (20 + number, LinkTargets::Placed),
+        ] {
             let link_dir = node
                 .packages
-                .link(number as u64, &wanted(&list), links)
+                .create_link_dir(number as u64, &wanted(&list), links)
                 .unwrap()
                 .unwrap();
             assert_eq!(
@@ -835,7 +843,11 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
 
     let link_dir = node
         .packages
-        .link(1, &wanted(&[(&one, &store), (&two, &store)]), Links::Placed)
+        .create_link_dir(
+            1,
+            &wanted(&[(&one, &store), (&two, &store)]),
+            LinkTargets::Placed,
+        )
         .unwrap()
         .unwrap();
     assert!(link_dir.join("resty/foo.lua").exists());
@@ -846,10 +858,10 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
 
     let failure = node
         .packages
-        .link(
+        .create_link_dir(
             2,
             &wanted(&[(&one, &store), (&three, &store)]),
-            Links::Placed,
+            LinkTargets::Placed,
         )
         .unwrap_err();
     assert_eq!(failure.code, Code::MODULE_CONFLICT);

@@ -125,7 +125,7 @@ impl Node {
             MANAGED[self.rng.random_range(0..MANAGED.len())]
         };
         let method = methods()[self.rng.random_range(0..4)].clone();
-        let wanted = release(name, self.rng.random_range(1..=2)).by(method);
+        let wanted = release(name, self.rng.random_range(1..=2)).with_method(method);
         let mut spec = PluginSpec {
             grant: self.new_grant(),
             ..PluginSpec::default()
@@ -303,11 +303,11 @@ impl Node {
             }
             Action::RollBack => assert!(self.observed.rollback_due),
             Action::Drain { .. } => {
-                assert_ne!(self.observed.traffic, DrainState::Out, "drains twice")
+                assert_ne!(self.observed.drain_state, DrainState::Out, "drains twice")
             }
             Action::Undrain => {
                 assert_ne!(
-                    self.observed.traffic,
+                    self.observed.drain_state,
                     DrainState::In,
                     "undrains a node that already takes traffic"
                 );
@@ -389,7 +389,7 @@ impl Node {
         );
         if self.observed.policy.drains {
             assert_eq!(
-                self.observed.traffic,
+                self.observed.drain_state,
                 DrainState::Out,
                 "reloads a Kong that is in its load balancer"
             );
@@ -438,7 +438,7 @@ impl Node {
     fn retry_all_later(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
         for (plugin, grant) in plugins {
             self.attempts
-                .wait(plugin, *grant, injected_failure(), self.now);
+                .retry_later(plugin, *grant, injected_failure(), self.now);
         }
     }
 
@@ -448,7 +448,7 @@ impl Node {
         match action {
             Action::Fetch { plugin, grant, .. } if fails => {
                 self.attempts
-                    .wait(&plugin, grant, injected_failure(), self.now)
+                    .retry_later(&plugin, grant, injected_failure(), self.now)
             }
             Action::Fetch {
                 plugin,
@@ -466,7 +466,8 @@ impl Node {
                 self.attempts.succeed(&plugin, grant);
             }
             Action::Preflight { plugins, .. } if fails => {
-                self.attempts.reject(&plugins, &injected_failure());
+                self.attempts
+                    .record_failed_preflight(&plugins, &injected_failure());
             }
             Action::Preflight {
                 plugins,
@@ -483,9 +484,12 @@ impl Node {
                 wanted,
             } => {
                 self.edit_conf(&wanted);
-                self.observed
-                    .next_start
-                    .arranged(&plugin, grant, &wanted, &mut self.attempts);
+                self.observed.next_start.record_arranged(
+                    &plugin,
+                    grant,
+                    &wanted,
+                    &mut self.attempts,
+                );
                 self.observed.managed.insert(plugin);
                 self.observed.proven = wanted;
                 self.observed.proof_holds = false;
@@ -502,16 +506,16 @@ impl Node {
                     .remove(&placement);
                 self.clear_damage(&plugin, &placement);
             }
-            Action::DeleteIdleLinkDirs => self.observed.idle_link_dirs = false,
+            Action::DeleteIdleLinkDirs => self.observed.has_idle_link_dirs = false,
             Action::Drain { .. } | Action::Undrain if fails => {
-                self.observed.traffic = DrainState::Unsure;
+                self.observed.drain_state = DrainState::Unsure;
                 self.observed.hook_failure = Some(injected_failure());
                 if let Action::Drain { plugins } = action {
                     self.retry_all_later(&plugins);
                 }
             }
-            Action::Drain { .. } => self.observed.traffic = DrainState::Out,
-            Action::Undrain => self.observed.traffic = DrainState::In,
+            Action::Drain { .. } => self.observed.drain_state = DrainState::Out,
+            Action::Undrain => self.observed.drain_state = DrainState::In,
         }
     }
 
@@ -632,7 +636,7 @@ impl Node {
             );
         }
         assert_eq!(
-            self.observed.traffic,
+            self.observed.drain_state,
             DrainState::In,
             "left out of its load balancer"
         );
@@ -705,7 +709,7 @@ fn missing_plugins_in_use_are_always_listed_together() {
     );
     // If one of them is waiting for a retry, the other neither waits for it nor goes without it.
     let (alpha, grant) = plugins.iter().next().unwrap();
-    node.attempts.wait(
+    node.attempts.retry_later(
         alpha,
         *grant,
         injected_failure(),
@@ -826,7 +830,10 @@ fn after_a_shared_preflight_fails_the_plugin_that_kong_names_is_tried_alone() {
         let Some(Action::Preflight { plugins, .. }) = node.next_action() else {
             panic!("no preflight")
         };
-        assert_eq!(node.attempts.reject(&plugins, &failure), is_final);
+        assert_eq!(
+            node.attempts.record_failed_preflight(&plugins, &failure),
+            is_final
+        );
     }
 
     pass_preflight(&mut node, &["alpha", "gamma"]);

@@ -14,8 +14,7 @@ use crate::proto::v1;
 use crate::time::Timestamp;
 
 /// Metadata key with which a client identifies itself, `user@host`.
-// RENAME: CLIENT_METADATA_KEY
-pub const CLIENT: &str = "kctl-client";
+pub const CLIENT_METADATA_KEY: &str = "kctl-client";
 /// Size of the buffer that is hashed, in bytes; enough for most records.
 const HASH_BUFFER_BYTES: usize = 512;
 /// Stands for the hash before the first record.
@@ -65,8 +64,7 @@ pub struct ChainBreak {
 
 impl Record {
     /// Computes the hash over all fields except the hash itself.
-    // RENAME: compute_hash
-    pub fn computed(&self) -> Digest {
+    pub fn compute_hash(&self) -> Digest {
         let subject = &self.subject;
         let names = (
             &subject.group,
@@ -101,7 +99,7 @@ pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
             seq: record.seq,
             why: why.into(),
         };
-        if record.computed() != record.hash {
+        if record.compute_hash() != record.hash {
             return Err(broken(
                 "it was changed: its content does not match its hash",
             ));
@@ -216,7 +214,7 @@ mod tests {
                 previous,
                 hash: GENESIS,
             };
-            record.hash = record.computed();
+            record.hash = record.compute_hash();
             previous = record.hash;
             record
         };
@@ -237,7 +235,7 @@ mod tests {
         assert_eq!(verify(&changed).unwrap_err().seq, 3);
 
         // With its own hash adjusted, the next record reveals the change.
-        changed[2].hash = changed[2].computed();
+        changed[2].hash = changed[2].compute_hash();
         assert_eq!(verify(&changed).unwrap_err().seq, 4);
 
         let missing = [&good[..2], &good[3..]].concat();

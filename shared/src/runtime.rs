@@ -15,8 +15,7 @@ thread_local! {
 }
 
 /// Makes this thread a simulated one, permanently.
-// RENAME: enter_simulation
-pub fn enter(clock: fn() -> Timestamp) {
+pub fn enter_simulation(clock: fn() -> Timestamp) {
     CLOCK.set(Some(clock));
 }
 

@@ -43,8 +43,8 @@ pub use failure::{Failure, FailureFacts};
 pub use kong_facts::{KongFacts, KongState, LatePlane, LostPlane, PostedConfig};
 pub use kong_role::KongRole;
 pub use purpose::Purpose;
-pub use runtime::{Architecture, DUMP, Runtime};
-pub use shipped::{KongRocks, Shipped};
+pub use runtime::{Architecture, DUMP_FILE, Runtime};
+pub use shipped::{KongLibraries, KongRocks};
 pub use status::{Entity, EntityReport, FoundPlugin, NodeStatus, PluginStatus, PreflightCheck};
 pub use step_word::StepWord;
 
@@ -103,8 +103,7 @@ impl ReleaseRef {
     }
 
     #[must_use]
-    // RENAME: with_method
-    pub fn by(self, method: Method) -> Self {
+    pub fn with_method(self, method: Method) -> Self {
         Self { method, ..self }
     }
 
@@ -116,16 +115,18 @@ impl ReleaseRef {
     }
 
     /// The settings that the agent adds to kong.conf for it.
-    // RENAME: applied_nginx_settings
-    pub fn sets(&self) -> impl Iterator<Item = &NginxSetting> {
+    pub fn applied_nginx_settings(&self) -> impl Iterator<Item = &NginxSetting> {
         let count = if self.set_nginx { self.nginx.len() } else { 0 };
         self.nginx.iter().take(count)
     }
 
     /// Whether both are the same files, placed by the same method, with the same settings. Versions are not compared.
-    // RENAME: is_same_as
-    pub fn is(&self, other: &Self) -> bool {
-        self.digest == other.digest && self.method == other.method && self.sets().eq(other.sets())
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        self.digest == other.digest
+            && self.method == other.method
+            && self
+                .applied_nginx_settings()
+                .eq(other.applied_nginx_settings())
     }
 }
 

@@ -1,6 +1,6 @@
 //! The list of problems that `kctl status`, `kctl doctor` and the dashboard show.
 
-use kctl_shared::attention::{by_hand, found, list};
+use kctl_shared::attention::{find_problems, list, unmanaged_lua_plugins};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{
     ClusterView, Condition, FoundPluginView, HoldView, MemberView, NodeView, OperationView,
@@ -63,7 +63,7 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
         }],
         ..StatusView::default()
     };
-    let found = found(&view);
+    let found = find_problems(&view);
     let codes_and_nodes: Vec<_> = found
         .iter()
         .map(|item| (item.code.as_str(), item.node.as_deref().unwrap_or("-")))
@@ -181,13 +181,13 @@ fn plugins_installed_by_hand_are_counted_over_all_nodes() {
         nodes,
         ..StatusView::default()
     };
-    let [stamp] = &by_hand(&view)[..] else {
-        panic!("{:?}", by_hand(&view))
+    let [stamp] = &unmanaged_lua_plugins(&view)[..] else {
+        panic!("{:?}", unmanaged_lua_plugins(&view))
     };
     assert_eq!(stamp.nodes, ["a", "b"]);
     assert_eq!(stamp.loaded, 1);
     assert_eq!(stamp.versions.len(), 2);
-    assert_eq!(stamp.adopt(), "kctl node adopt a stamp");
+    assert_eq!(stamp.adopt_command(), "kctl node adopt a stamp");
 }
 
 #[test]

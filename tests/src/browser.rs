@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::wait::{deadline, saw};
+use crate::wait::{deadline, record_observation};
 use crate::web::block_on;
 use crate::{skip, until};
 
@@ -106,7 +106,7 @@ impl Browser {
     /// Sends a WebDriver command, and returns its value or its error.
     fn post(&self, path: &str, body: Value) -> Result<Value, Value> {
         block_on(async {
-            let client = kctl_net::http::direct()
+            let client = kctl_net::http::direct_client()
                 .timeout(deadline())
                 .build()
                 .unwrap();
@@ -118,7 +118,7 @@ impl Browser {
                 .unwrap();
             let is_success = response.status().is_success();
             let value = response.json::<Value>().await.unwrap()["value"].take();
-            saw(if is_success {
+            record_observation(if is_success {
                 Ok(value)
             } else {
                 Err(value["message"].clone())
@@ -131,17 +131,15 @@ impl Browser {
     }
 
     /// Opens another page of the same site.
-    // RENAME: open_path
-    pub fn go(&self, path: &str) {
+    pub fn open_path(&self, path: &str) {
         self.open(&format!(
             "{}{path}",
-            self.run("return location.origin").as_str().unwrap()
+            self.run_script("return location.origin").as_str().unwrap()
         ));
     }
 
     /// Runs a script in the page; `null` while the page is being replaced.
-    // RENAME: run_script
-    pub fn run(&self, script: &str) -> Value {
+    pub fn run_script(&self, script: &str) -> Value {
         self.post("/execute/sync", json!({"script": script, "args": []}))
             .unwrap_or_default()
     }
@@ -151,7 +149,7 @@ impl Browser {
         let script = format!(
             "return [...document.querySelectorAll({selector:?})].map(e => e.textContent).join(' ')"
         );
-        self.run(&script)
+        self.run_script(&script)
             .as_str()
             .unwrap_or_default()
             .split_whitespace()
@@ -160,8 +158,7 @@ impl Browser {
     }
 
     /// Waits until the elements that the CSS selector matches contain `words`.
-    // RENAME: wait_for_text
-    pub fn sees(&self, selector: &str, words: &str) {
+    pub fn wait_for_text(&self, selector: &str, words: &str) {
         until(&format!("{words:?} in {selector}"), || {
             self.text(selector).contains(words).then_some(())
         });
@@ -186,16 +183,17 @@ impl Browser {
     fn navigate(&self, leave: impl FnOnce()) {
         // The next page is the first document without this mark.
         until("the page", || {
-            self.run("return document.isLeft = true").as_bool()
+            self.run_script("return document.isLeft = true").as_bool()
         });
         leave();
         let is_new = "return !document.isLeft && document.readyState == 'complete'";
-        until("the next page", || (self.run(is_new) == true).then_some(()));
+        until("the next page", || {
+            (self.run_script(is_new) == true).then_some(())
+        });
     }
 
     /// Clicks the first link or button with this text, without waiting for another page.
-    // RENAME: click_in_page
-    pub fn press(&self, text: &str) {
+    pub fn click_in_page(&self, text: &str) {
         self.act_on_element(
             "xpath",
             &format!("(//a|//button)[normalize-space()={text:?}]"),
@@ -206,7 +204,7 @@ impl Browser {
 
     /// Clicks the first link or button with this text, and waits for the next page.
     pub fn click(&self, text: &str) {
-        self.navigate(|| self.press(text));
+        self.navigate(|| self.click_in_page(text));
     }
 
     /// Types into the field that the CSS selector matches, presses Enter, and waits for the next page.
@@ -231,8 +229,7 @@ impl Browser {
     }
 
     /// Errors of scripts and violations of the content security policy since the last call.
-    // RENAME: take_errors
-    pub fn errors(&self) -> Vec<Value> {
+    pub fn take_errors(&self) -> Vec<Value> {
         let log = self.post("/se/log", json!({"type": "browser"})).unwrap();
         log.as_array()
             .unwrap()
@@ -243,8 +240,7 @@ impl Browser {
     }
 
     /// Checks that the page fits a phone. With `KCTL_TEST_SCREENSHOTS=DIR`, also saves pictures of it there.
-    // RENAME: check_layout
-    pub fn look(&self, name: &str) {
+    pub fn check_layout(&self, name: &str) {
         for (device, width, scheme) in [("phone", 375, "dark"), ("desktop", 1280, "light")] {
             let screen =
                 json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
@@ -254,7 +250,7 @@ impl Browser {
                 json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}),
             );
             let size = self
-                .run("return [document.documentElement.scrollWidth, document.documentElement.scrollHeight]");
+                .run_script("return [document.documentElement.scrollWidth, document.documentElement.scrollHeight]");
             assert!(
                 size[0].as_u64().unwrap() <= width,
                 "{name} is {} pixels wide on a {device}",
@@ -262,7 +258,7 @@ impl Browser {
             );
             let is_cut = "return [...document.querySelectorAll('.scroll:has(.stack)')].some(e => e.scrollWidth > e.clientWidth)";
             assert_eq!(
-                self.run(is_cut),
+                self.run_script(is_cut),
                 false,
                 "a list of {name} is cut off on a {device}"
             );
@@ -289,7 +285,7 @@ impl Drop for Browser {
         if std::thread::panicking() && self.session_url.contains("/session/") {
             eprintln!(
                 "--- the browser shows {}\n{}",
-                self.run("return location.href"),
+                self.run_script("return location.href"),
                 self.text("body")
             );
         }

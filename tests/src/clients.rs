@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::cluster::get;
-use crate::shapes::text;
+use crate::kong_nodes::str_field;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(30);
 
@@ -23,14 +23,12 @@ pub struct Clients {
 }
 
 impl Clients {
-    // RENAME: start
-    pub fn of(nodes: &[Value]) -> Self {
-        Self::sending(nodes, |url| get(url).ok().map(|(status, _)| status))
+    pub fn start(nodes: &[Value]) -> Self {
+        Self::start_with(nodes, |url| get(url).ok().map(|(status, _)| status))
     }
 
     /// `send` makes one request for a URL with a query, and returns its status.
-    // RENAME: start_with
-    pub fn sending(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
+    pub fn start_with(nodes: &[Value], send: fn(&str) -> Option<u16>) -> Self {
         let should_stop = Arc::new(AtomicBool::new(false));
         let error_times: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let mut request_counts = Vec::new();
@@ -39,7 +37,7 @@ impl Clients {
         for node in nodes {
             let count = Arc::new(AtomicU64::new(0));
             request_counts.push(Arc::clone(&count));
-            let url = format!("{}/r?key=opensesame", text(node, "proxy"));
+            let url = format!("{}/r?key=opensesame", str_field(node, "proxy"));
             let should_stop = Arc::clone(&should_stop);
             let error_times = Arc::clone(&error_times);
             threads.push(thread::spawn(move || {

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::process::{State, state};
-use crate::wait::{saw, until};
+use crate::wait::{record_observation, until};
 
 /// How many lines of each log a failed test prints.
 const LOG_TAIL_LINES: usize = 25;
@@ -33,10 +33,8 @@ pub struct Cluster {
 #[derive(Debug)]
 pub struct KctlOutput {
     pub code: i32,
-    // RENAME: stdout
-    pub out: String,
-    // RENAME: stderr
-    pub err: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 impl KctlOutput {
@@ -44,24 +42,24 @@ impl KctlOutput {
     #[track_caller]
     pub fn ok(self) -> String {
         assert_eq!(self.code, 0, "{self:?}");
-        self.out
+        self.stdout
     }
 
     /// Checks that the command failed with an error that contains `words`.
     #[track_caller]
     pub fn fails_with(self, words: &str) {
         assert!(self.code != 0, "{words}: {self:?}");
-        assert!(self.err.contains(words), "{words}: {self:?}");
+        assert!(self.stderr.contains(words), "{words}: {self:?}");
     }
 }
 
 impl From<Output> for KctlOutput {
     fn from(output: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        saw(Self {
+        record_observation(Self {
             code: output.status.code().unwrap_or(-1),
-            out: text(output.stdout),
-            err: text(output.stderr),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
         })
     }
 }
@@ -105,12 +103,16 @@ impl Cluster {
 
     /// Like [`Self::start`], with more flags for `kctl dev`.
     pub fn start_with(members: usize, nodes: usize, extra_flags: &[&str]) -> Self {
-        Self::start_of(&kctl_binary(), members, nodes, extra_flags)
+        Self::start_with_binary(&kctl_binary(), members, nodes, extra_flags)
     }
 
     /// Like [`Self::start_with`], with the processes of another executable.
-    // RENAME: start_with_binary
-    pub fn start_of(kctl: &Path, members: usize, nodes: usize, extra_flags: &[&str]) -> Self {
+    pub fn start_with_binary(
+        kctl: &Path,
+        members: usize,
+        nodes: usize,
+        extra_flags: &[&str],
+    ) -> Self {
         let temp = tempfile::Builder::new()
             .prefix("kctl-e2e-")
             .tempdir()
@@ -147,7 +149,7 @@ impl Cluster {
                 args.extend(["--pg", postgres]);
             }
         }
-        KctlOutput::from(cluster.command_of(kctl, &args).output().unwrap()).ok();
+        KctlOutput::from(cluster.command_with_binary(kctl, &args).output().unwrap()).ok();
         cluster
     }
 
@@ -157,8 +159,7 @@ impl Cluster {
     }
 
     /// How many SIGHUPs the node's Kong master has received.
-    // RENAME: sighup_count
-    pub fn hups(&self, node: &Value) -> usize {
+    pub fn sighup_count(&self, node: &Value) -> usize {
         let log = Path::new(node["prefix"].as_str().unwrap()).join("logs/error.log");
         std::fs::read_to_string(log)
             .unwrap()
@@ -173,12 +174,11 @@ impl Cluster {
 
     /// Builds a `kctl` command that talks to this cluster as its administrator.
     pub fn command(&self, args: &[&str]) -> Command {
-        self.command_of(&kctl_binary(), args)
+        self.command_with_binary(&kctl_binary(), args)
     }
 
     /// Like [`Self::command`], with another executable.
-    // RENAME: command_with_binary
-    pub fn command_of(&self, kctl: &Path, args: &[&str]) -> Command {
+    pub fn command_with_binary(&self, kctl: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(kctl);
         command
             .args(args)
@@ -196,12 +196,12 @@ impl Cluster {
     pub fn json(&self, args: &[&str]) -> Value {
         let output = self.kctl(&[args, &["-o", "json"]].concat());
         assert_eq!(output.code, 0, "{args:?}: {output:?}");
-        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {output:?}"))
+        serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("{args:?}: {e}: {output:?}"))
     }
 
     /// Like [`Self::json`], but returns `None` if the command prints no JSON. Use it for polling.
     pub fn try_json(&self, args: &[&str]) -> Option<Value> {
-        serde_json::from_str(&self.kctl(&[args, &["-o", "json"]].concat()).out).ok()
+        serde_json::from_str(&self.kctl(&[args, &["-o", "json"]].concat()).stdout).ok()
     }
 
     pub fn install(&self, path: &Path) -> KctlOutput {
@@ -209,8 +209,7 @@ impl Cluster {
     }
 
     /// Installs without the linter, to see how Kong itself reacts to the plugin.
-    // RENAME: install_without_lint
-    pub fn install_unjudged(&self, path: &Path) -> KctlOutput {
+    pub fn install_without_lint(&self, path: &Path) -> KctlOutput {
         self.kctl(&[
             "plugin",
             "install",
@@ -225,8 +224,7 @@ impl Cluster {
     }
 
     /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor has noticed.
-    // RENAME: dev_json
-    pub fn dev(&self) -> Value {
+    pub fn dev_json(&self) -> Value {
         let text = std::fs::read_to_string(self.dir.join("dev.json")).unwrap();
         let mut dev: Value = serde_json::from_str(&text).unwrap();
         for (list, key) in [
@@ -244,16 +242,15 @@ impl Cluster {
     }
 
     pub fn nodes(&self) -> Vec<Value> {
-        self.dev()["nodes"].as_array().unwrap().clone()
+        self.dev_json()["nodes"].as_array().unwrap().clone()
     }
 
     pub fn members(&self) -> Vec<Value> {
-        self.dev()["members"].as_array().unwrap().clone()
+        self.dev_json()["members"].as_array().unwrap().clone()
     }
 
     /// The version of `plugin` that the node's Admin API reports, or `None` if the plugin is not loaded.
-    // RENAME: loaded_version
-    pub fn loaded(&self, node: &Value, plugin: &str) -> Option<String> {
+    pub fn loaded_version(&self, node: &Value, plugin: &str) -> Option<String> {
         let (_, root) = get(&format!("{}/", node["admin"].as_str().unwrap())).ok()?;
         let entry = &root["plugins"]["available_on_server"][plugin];
         if entry.is_null() || entry == &Value::Bool(false) {
@@ -263,11 +260,10 @@ impl Cluster {
     }
 
     /// The loaded version of `plugin` on each node.
-    // RENAME: loaded_versions
-    pub fn loaded_on(&self, plugin: &str) -> Vec<Option<String>> {
+    pub fn loaded_versions(&self, plugin: &str) -> Vec<Option<String>> {
         self.nodes()
             .iter()
-            .map(|n| self.loaded(n, plugin))
+            .map(|n| self.loaded_version(n, plugin))
             .collect()
     }
 
@@ -285,8 +281,7 @@ impl Cluster {
     }
 
     /// The value of `plugins` in the node's kong.conf.
-    // RENAME: plugins_directive
-    pub fn directive(&self, node: &Value) -> String {
+    pub fn plugins_directive(&self, node: &Value) -> String {
         let text = std::fs::read_to_string(node["conf"].as_str().unwrap()).unwrap();
         let line = text
             .lines()
@@ -297,8 +292,7 @@ impl Cluster {
     }
 
     /// Lua files of `plugin` below a node's directory.
-    // RENAME: plugin_files
-    pub fn files(&self, node: &Value, plugin: &str) -> Vec<PathBuf> {
+    pub fn plugin_files(&self, node: &Value, plugin: &str) -> Vec<PathBuf> {
         let mut files = Vec::new();
         let mut pending_dirs = vec![PathBuf::from(node["lua_dir"].as_str().unwrap())];
         while let Some(dir) = pending_dirs.pop() {
@@ -312,7 +306,7 @@ impl Cluster {
                 }
             }
         }
-        saw(files)
+        record_observation(files)
     }
 
     /// Everything on a node that a rejected plugin must not change.
@@ -348,8 +342,7 @@ impl Cluster {
 
     /// Waits until the operation reports that it waits for `reason`.
     #[track_caller]
-    // RENAME: wait_for_reason
-    pub fn waits_for(&self, id: &str, reason: &str) -> Value {
+    pub fn wait_for_reason(&self, id: &str, reason: &str) -> Value {
         until(&format!("{reason} of {id}"), || {
             view_if_waiting(self.try_json(&["operation", "status", id])?, reason)
         })
@@ -361,8 +354,7 @@ impl Cluster {
         self.kctl(&["operation", "promote", id, "--detach"]).ok();
     }
 
-    // RENAME: wait_until_ended
-    pub fn wait_ended(&self, id: &str) -> Value {
+    pub fn wait_until_ended(&self, id: &str) -> Value {
         until(&format!("operation {id} to end"), || {
             let view = self.try_json(&["operation", "status", id])?;
             matches!(
@@ -457,8 +449,7 @@ pub(crate) fn view_if_waiting(view: Value, reason: &str) -> Option<Value> {
 }
 
 /// A header of the node's proxy response for `path`.
-// RENAME: proxy_header
-pub fn header(node: &Value, path: &str, name: &str) -> Option<String> {
+pub fn proxy_header(node: &Value, path: &str, name: &str) -> Option<String> {
     let url = format!("{}{path}", node["proxy"].as_str()?);
     let response = send_request(reqwest::Method::GET, &url, None).ok()?;
     Some(response.headers.get(name)?.to_str().ok()?.to_owned())
@@ -494,8 +485,8 @@ fn send_request(
     url: &str,
     body: Option<Value>,
 ) -> Result<HttpResponse, reqwest::Error> {
-    saw(crate::web::block_on(async {
-        let client = kctl_net::http::direct()
+    record_observation(crate::web::block_on(async {
+        let client = kctl_net::http::direct_client()
             .timeout(std::time::Duration::from_secs(10))
             .build()?;
         let mut request = client.request(method, url).header("connection", "close");

@@ -12,8 +12,8 @@ use procfs::process::Process;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, get, kctl_binary, print_log_tail};
+use crate::kong_nodes::str_field;
 use crate::process::signal;
-use crate::shapes::text;
 use crate::until;
 
 /// How many lines of the log a failed test prints.
@@ -50,23 +50,23 @@ impl Pod {
             variables: Vec::new(),
         };
 
-        let conf = fs::read_to_string(text(first_node, "conf")).unwrap();
+        let conf = fs::read_to_string(str_field(first_node, "conf")).unwrap();
         for (key, value) in conf.lines().filter_map(|line| line.split_once(" = ")) {
             if key == "database" || key.starts_with("pg_") {
-                pod.set(&format!("KONG_{}", key.to_uppercase()), value);
+                pod.set_variable(&format!("KONG_{}", key.to_uppercase()), value);
             }
         }
 
         let token = cluster.json(&["node", "token", "create"]);
         let [dir, prefix, etc] = ["kctl", "prefix/", "etc"].map(|name| pod.path(name));
-        let bin = Path::new(text(first_node, "kong"))
+        let bin = Path::new(str_field(first_node, "kong"))
             .parent()
             .unwrap()
             .display();
         let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
         for (name, value) in [
             ("PATH", path.as_str()),
-            ("KCTL_JOIN_TOKEN", text(&token, "token")),
+            ("KCTL_JOIN_TOKEN", str_field(&token, "token")),
             ("KCTL_NODE", id),
             ("KCTL_DIR", &dir),
             ("KCTL_TEST_ETC", &etc),
@@ -83,7 +83,7 @@ impl Pod {
             ("KONG_PROXY_ERROR_LOG", "/dev/stderr"),
             ("KONG_ADMIN_ERROR_LOG", "/dev/stderr"),
         ] {
-            pod.set(name, value);
+            pod.set_variable(name, value);
         }
         pod
     }
@@ -91,7 +91,7 @@ impl Pod {
     /// The path of Kong's executable. Tests call it by this path, because the stand-in would otherwise
     /// read the machine's kong.conf.
     pub fn kong(&self) -> &str {
-        text(&self.node, "kong")
+        str_field(&self.node, "kong")
     }
 
     /// The path of a file in the pod's directory.
@@ -99,15 +99,13 @@ impl Pod {
         format!("{}/{name}", self.home.display())
     }
 
-    // RENAME: set_variable
-    pub fn set(&mut self, name: &str, value: &str) {
-        self.unset(name);
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.unset_variable(name);
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
     /// Removes a variable and returns its value.
-    // RENAME: unset_variable
-    pub fn unset(&mut self, name: &str) -> Option<String> {
+    pub fn unset_variable(&mut self, name: &str) -> Option<String> {
         let index = self.variables.iter().position(|(key, _)| key == name)?;
         Some(self.variables.remove(index).1)
     }
@@ -124,8 +122,7 @@ impl Pod {
     }
 
     /// Builds the command `kctl node-agent run -- WORDS`.
-    // RENAME: supervised_command
-    pub fn under_run(&self, words: &[&str]) -> Command {
+    pub fn supervised_command(&self, words: &[&str]) -> Command {
         let kctl = kctl_binary();
         let mut command = self.command(&[kctl.to_str().unwrap(), "node-agent", "run", "--"]);
         command.args(words);
@@ -145,23 +142,21 @@ impl Pod {
 
     /// Runs `kong start` under `run`, and waits until the cluster shows the node with its Kong.
     pub fn start(&self, cluster: &Cluster) -> Container {
-        let container = self.spawn(self.under_run(&[self.kong(), "start"]));
-        self.until_up(cluster);
+        let container = self.spawn(self.supervised_command(&[self.kong(), "start"]));
+        self.wait_until_ready(cluster);
         container
     }
 
-    // RENAME: wait_until_ready
-    pub fn until_up(&self, cluster: &Cluster) {
-        until("the pod's Kong", || self.loaded());
+    pub fn wait_until_ready(&self, cluster: &Cluster) {
+        until("the pod's Kong", || self.loaded_plugins());
         until("the pod's agent", || {
             self.view(cluster).filter(|node| node["ready"] == true)
         });
     }
 
     /// The plugins that the pod's Kong has loaded, if it answers.
-    // RENAME: loaded_plugins
-    pub fn loaded(&self) -> Option<Value> {
-        let (_, root) = get(text(&self.node, "admin")).ok()?;
+    pub fn loaded_plugins(&self) -> Option<Value> {
+        let (_, root) = get(str_field(&self.node, "admin")).ok()?;
         Some(root["plugins"]["available_on_server"].clone()).filter(Value::is_object)
     }
 
@@ -190,8 +185,7 @@ impl Container {
     }
 
     /// The pid of nginx's master.
-    // RENAME: master_pid
-    pub fn master(&self) -> Value {
+    pub fn master_pid(&self) -> Value {
         fs::read_to_string(self.prefix.join("pids/nginx.pid"))
             .unwrap()
             .trim()
@@ -200,8 +194,7 @@ impl Container {
     }
 
     /// The pid of the agent, while one runs.
-    // RENAME: agent_pid
-    pub fn agent(&self) -> Option<Value> {
+    pub fn agent_pid(&self) -> Option<Value> {
         children(self.child.id())
             .into_iter()
             .find(|pid| is_agent(*pid))
@@ -220,8 +213,7 @@ impl Container {
     }
 
     /// Everything that the container has written to standard error.
-    // RENAME: read_log
-    pub fn said(&self) -> String {
+    pub fn read_log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
@@ -230,15 +222,14 @@ impl Container {
     }
 
     /// Waits until the container ends. Returns its exit code, or `None` if a signal ended it.
-    // RENAME: wait_for_exit
-    pub fn exit_code(&mut self) -> Option<i32> {
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
         until("the container to end", || self.child.try_wait().unwrap()).code()
     }
 
     /// Sends a signal, named as for `kill`, and waits for the end.
     pub fn stop(&mut self, name: &str) -> Option<i32> {
         signal(&self.pid(), name);
-        self.exit_code()
+        self.wait_for_exit()
     }
 }
 
@@ -260,7 +251,7 @@ fn children(pid: u32) -> Vec<u32> {
 impl Drop for Container {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            print_log_tail(&self.log, &self.said(), LOG_TAIL_LINES);
+            print_log_tail(&self.log, &self.read_log(), LOG_TAIL_LINES);
         }
         if self.is_running() {
             let pids = [self.child.id()]

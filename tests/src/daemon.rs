@@ -9,9 +9,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, KctlOutput, kctl_binary};
-use crate::members::Members;
 use crate::process::signal;
-use crate::wait::{saw, until};
+use crate::raft_members::Members;
+use crate::wait::{record_observation, until};
 
 /// A process that is killed when this is dropped.
 #[derive(Debug)]
@@ -43,15 +43,13 @@ impl Daemon {
     }
 
     /// Everything that the process has logged so far.
-    // RENAME: read_log
-    pub fn said(&self) -> String {
-        saw(fs::read_to_string(&self.log).unwrap_or_default())
+    pub fn read_log(&self) -> String {
+        record_observation(fs::read_to_string(&self.log).unwrap_or_default())
     }
 
-    // RENAME: wait_for_log
-    pub fn until_said(&self, words: &str) {
+    pub fn wait_for_log(&self, words: &str) {
         until(&format!("{words} in {}", self.log.display()), || {
-            self.said().contains(words).then_some(())
+            self.read_log().contains(words).then_some(())
         });
     }
 
@@ -62,26 +60,31 @@ impl Daemon {
     /// Sends SIGTERM, as a supervisor would, and checks that the process exits with 0.
     pub fn stop(mut self) {
         signal(&self.pid(), "TERM");
-        assert_eq!(until("the process to end", || self.ended()), Some(0));
+        assert_eq!(
+            until("the process to end", || self.try_exit_code()),
+            Some(0)
+        );
     }
 
     /// `None` while the process runs. Then its exit code, which is `None` if a signal ended it.
-    // RENAME: try_exit_code
-    pub fn ended(&mut self) -> Option<Option<i32>> {
+    pub fn try_exit_code(&mut self) -> Option<Option<i32>> {
         self.child.try_wait().unwrap().map(|status| status.code())
     }
 
     /// Waits until it ends with an error that contains `words`.
     pub fn fails_with(mut self, words: &str) {
-        assert_eq!(until("the process to end", || self.ended()), Some(1));
-        assert!(self.said().contains(words), "{words}");
+        assert_eq!(
+            until("the process to end", || self.try_exit_code()),
+            Some(1)
+        );
+        assert!(self.read_log().contains(words), "{words}");
     }
 }
 
 impl Drop for Daemon {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log.display(), self.said());
+            eprintln!("--- {}\n{}", self.log.display(), self.read_log());
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -134,8 +137,7 @@ impl Cluster {
 
     /// Configures a member that waits to join. `join_urls` has the quoted URLs of the members that it
     /// contacts by itself.
-    // RENAME: configure_joining_member
-    pub fn waiting_member(&self, id: u64, join_urls: &str) -> MemberFile {
+    pub fn configure_joining_member(&self, id: u64, join_urls: &str) -> MemberFile {
         let token = &self.json(&["cluster", "token", "create"])["token"];
         MemberFile::write(
             self.temp(),

@@ -16,13 +16,12 @@ use kctl_shared::word_enum;
 use serde_json::{Value, json};
 
 use crate::cluster::{kctl_binary, request};
-use crate::shapes::text;
+use crate::kong_nodes::str_field;
 use crate::{skip, until};
 
 pub const NAME: &str = "my-auth";
 /// The status codes of a request without the key and of one with it.
-// RENAME: EXPECTED_STATUSES
-pub const RIGHT: [u16; 2] = [401, 200];
+pub const EXPECTED_STATUSES: [u16; 2] = [401, 200];
 /// A client sends two requests after each pause.
 const CLIENT_PAUSE: Duration = Duration::from_millis(20);
 /// A request reaches only one worker, so a check of all workers repeats it so often.
@@ -88,7 +87,7 @@ pub fn guard_route(node: &Value, plugin: &str) {
             json!({"name": "request-termination", "config": {"status_code": 200}}),
         ),
     ] {
-        let url = format!("{}{path}", text(node, "admin"));
+        let url = format!("{}{path}", str_field(node, "admin"));
         let (status, response) = until("the Admin API", || {
             request(reqwest::Method::POST, &url, Some(body.clone())).ok()
         });
@@ -97,24 +96,23 @@ pub fn guard_route(node: &Value, plugin: &str) {
 }
 
 /// Waits until every worker has learned of the route.
-// RENAME: wait_until_guarded
-pub fn until_guarded(nodes: &[Value]) {
+pub fn wait_until_guarded(nodes: &[Value]) {
     until("the guarded route", || {
         nodes
             .iter()
-            .all(|node| (0..PROBES_PER_NODE).all(|_| answers(node) == RIGHT))
+            .all(|node| (0..PROBES_PER_NODE).all(|_| probe_statuses(node) == EXPECTED_STATUSES))
             .then_some(())
     });
 }
 
 /// The status codes of a request without the key and of one with it; 0 without an answer.
-// RENAME: probe_statuses
-pub fn answers(node: &Value) -> [u16; 2] {
+pub fn probe_statuses(node: &Value) -> [u16; 2] {
     ["wrong", "secret"].map(|key| request_with_key(node, key).unwrap_or_default())
 }
 
 fn request_with_key(node: &Value, key: &str) -> Option<u16> {
-    let mut stream = TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).ok()?;
+    let mut stream =
+        TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).ok()?;
     let head = format!(
         "GET /r HTTP/1.1\r\nHost: kong\r\nConnection: close\r\nX-Key: {key}\r\nApikey: {key}\r\n\r\n"
     );
@@ -125,8 +123,10 @@ fn request_with_key(node: &Value, key: &str) -> Option<u16> {
 }
 
 /// Runs `work` while each node gets up to 100 requests a second. Returns the wrong answers of the nodes that gave some.
-// RENAME: wrong_statuses_during
-pub fn wrong_answers(nodes: &[Value], work: impl FnOnce()) -> BTreeMap<String, Vec<[u16; 2]>> {
+pub fn wrong_statuses_during(
+    nodes: &[Value],
+    work: impl FnOnce(),
+) -> BTreeMap<String, Vec<[u16; 2]>> {
     std::thread::scope(|scope| {
         // Dropping a sender stops its client, so the clients also end if `work` panics.
         let mut stop_senders = Vec::new();
@@ -144,7 +144,7 @@ pub fn wrong_answers(nodes: &[Value], work: impl FnOnce()) -> BTreeMap<String, V
         for (node, client) in nodes.iter().zip(clients) {
             let statuses = client.join().unwrap();
             if !statuses.is_empty() {
-                by_node.insert(text(node, "id").to_owned(), statuses);
+                by_node.insert(str_field(node, "id").to_owned(), statuses);
             }
         }
         by_node
@@ -154,8 +154,8 @@ pub fn wrong_answers(nodes: &[Value], work: impl FnOnce()) -> BTreeMap<String, V
 fn collect_wrong_answers(node: &Value, stop: &Receiver<()>) -> Vec<[u16; 2]> {
     let mut wrong_statuses = Vec::new();
     while stop.recv_timeout(CLIENT_PAUSE) == Err(RecvTimeoutError::Timeout) {
-        let statuses = answers(node);
-        if statuses != RIGHT {
+        let statuses = probe_statuses(node);
+        if statuses != EXPECTED_STATUSES {
             wrong_statuses.push(statuses);
         }
     }

@@ -5,6 +5,6 @@ mod call;
 mod check;
 mod events;
 
-pub use call::{Call, CallResult, told};
+pub use call::{Call, CallResult, to_call_result};
 pub use check::{Verdict, check};
 pub use events::{Event, Kind, parse};

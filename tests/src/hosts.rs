@@ -94,8 +94,7 @@ impl Hosts {
     }
 
     /// Disconnects host `number`. Open connections are not closed.
-    // RENAME: disconnect
-    pub fn cut(&self, number: u8) {
+    pub fn disconnect(&self, number: u8) {
         ip(&format!(
             "-n {} link set p{number} down",
             self.switch_namespace()
@@ -104,8 +103,7 @@ impl Hosts {
     }
 
     /// Connects host `number` again.
-    // RENAME: reconnect
-    pub fn mend(&self, number: u8) {
+    pub fn reconnect(&self, number: u8) {
         ip(&format!(
             "-n {} link set p{number} up",
             self.switch_namespace()
@@ -114,8 +112,7 @@ impl Hosts {
     }
 
     /// Drops everything that `from` sends to `to`; the other direction still works.
-    // RENAME: drop_packets
-    pub fn deafen(&self, to: u8, from: u8) {
+    pub fn drop_packets(&self, to: u8, from: u8) {
         let host = self.namespace(from);
         let address = self.address(to);
         // The sender gets a wrong MAC address for the receiver, so that no packet arrives.
@@ -125,8 +122,7 @@ impl Hosts {
         .unwrap();
     }
 
-    // RENAME: restore_packets
-    pub fn undeafen(&self, to: u8, from: u8) {
+    pub fn restore_packets(&self, to: u8, from: u8) {
         ip(&format!(
             "-n {} neigh del {} dev eth0",
             self.namespace(from),
@@ -156,10 +152,9 @@ impl Drop for Hosts {
 
 /// A process that is killed when this is dropped.
 #[derive(Debug)]
-// RENAME: HostProcess
-pub struct Daemon(pub Child);
+pub struct HostProcess(pub Child);
 
-impl Drop for Daemon {
+impl Drop for HostProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

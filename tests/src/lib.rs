@@ -10,31 +10,25 @@ pub mod clients;
 pub mod cluster;
 pub mod container;
 pub mod daemon;
-// RENAME: random
-pub mod dice;
+pub mod extra_nodes;
 pub mod fleet;
 pub mod go;
 pub mod history;
 pub mod hosts;
-// RENAME: local_kong
-pub mod lone;
+pub mod kong_nodes;
+pub mod local_kong;
 pub mod machines;
-// RENAME: raft_members
-pub mod members;
-// RENAME: network_cluster
-pub mod net;
-// RENAME: extra_nodes
-pub mod newcomer;
+pub mod network_cluster;
 pub mod node_invariants;
 pub mod packaged;
 pub mod plugins;
 pub mod process;
+pub mod raft_members;
+pub mod random;
 pub mod relay;
 pub mod resources;
 pub mod rocks;
 mod settle;
-// RENAME: kong_nodes
-pub mod shapes;
 mod skip;
 pub mod small_filesystem;
 pub mod wait;

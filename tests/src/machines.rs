@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::cluster::{KctlOutput, kctl_binary};
-use crate::hosts::{Daemon, Hosts};
+use crate::hosts::{HostProcess, Hosts};
 use crate::skip;
 
 /// The script of a machine's process 1. `$1` is kctl, `$2` the host name and `$3` the shared
@@ -61,7 +61,7 @@ pub enum Source {
 #[derive(Debug)]
 pub struct Machines {
     /// Process 1 of each machine.
-    inits: Vec<Daemon>,
+    inits: Vec<HostProcess>,
     pub hosts: Hosts,
     /// A directory that all machines see, as `$SHARED`.
     pub shared: TempDir,
@@ -100,7 +100,7 @@ impl Machines {
                 .arg(format!("m{number}"))
                 .arg(machines.shared.path());
             init.stdin(Stdio::piped()).stdout(Stdio::piped());
-            let mut init = Daemon(init.spawn().unwrap());
+            let mut init = HostProcess(init.spawn().unwrap());
 
             // The script prints a line once the machine is up.
             let first_line = BufReader::new(init.0.stdout.take().unwrap()).lines().next();

@@ -56,8 +56,7 @@ impl<'a> NodeInvariants<'a> {
     ///
     /// # Errors
     /// A description of the violation.
-    // RENAME: check
-    pub fn look(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let conf = fs::read_to_string(&self.conf).map_err(|e| format!("kong.conf: {e}"))?;
         if unmanaged_lines(&conf) != self.unmanaged_lines || !conf.ends_with('\n') {
             return Err(format!(

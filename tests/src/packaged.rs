@@ -12,17 +12,15 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, KctlOutput, kctl_binary};
 use crate::daemon::Daemon;
-use crate::newcomer::agent_config;
+use crate::extra_nodes::agent_config;
+use crate::kong_nodes::{restart_with_settings, stop_kong, str_field};
 use crate::process::stop;
-use crate::shapes::{reshape, stop_kong, text};
 use crate::skip;
 
 /// Kong's user. nginx needs an account with a group of the same name, and every Linux has this one.
-// RENAME: KONG_ACCOUNT
-pub const ACCOUNT: &str = "daemon";
+pub const KONG_ACCOUNT: &str = "daemon";
 /// A local user who has nothing to do with Kong.
-// RENAME: UNRELATED_UID
-pub const STRANGER: u32 = 4242;
+pub const UNRELATED_UID: u32 = 4242;
 /// The group that reads the key. Kong's user is in it only through its supervisor.
 pub const KEY_GROUP: u32 = 4300;
 
@@ -53,9 +51,8 @@ pub fn can_switch_users() -> bool {
     is_root
 }
 
-// RENAME: kong_user_id
-pub fn kongs_user() -> u32 {
-    run(Command::new("id").args(["-u", ACCOUNT]))
+pub fn kong_user_id() -> u32 {
+    run(Command::new("id").args(["-u", KONG_ACCOUNT]))
         .trim()
         .parse()
         .unwrap()
@@ -80,15 +77,14 @@ pub fn write_with_mode(path: &Path, content: &str, mode: u32) {
 }
 
 /// Makes Kong's user the owner of `path` and all below it, as the package's install script does.
-// RENAME: chown_to_kong
-pub fn give_to_kong(path: &Path) {
+pub fn chown_to_kong(path: &Path) {
     // Kong may delete a file meanwhile.
     let _ = Command::new("chown")
-        .args(["-R", &format!("{ACCOUNT}:")])
+        .args(["-R", &format!("{KONG_ACCOUNT}:")])
         .arg(path)
         .output();
     let _ = Command::new("chmod").args(["-R", "g=u"]).arg(path).output();
-    assert_eq!(fs::symlink_metadata(path).unwrap().uid(), kongs_user());
+    assert_eq!(fs::symlink_metadata(path).unwrap().uid(), kong_user_id());
 }
 
 #[track_caller]
@@ -116,29 +112,29 @@ impl PackagedNode {
         packaged.move_configuration();
         let [certificate, key] = packaged.create_key();
         packaged.wrap_executable();
-        give_to_kong(&cluster.dir.join("datastore"));
+        chown_to_kong(&cluster.dir.join("datastore"));
         packaged.upgrade_package();
 
         if master == Master::KongsUser {
             let line = format!(
-                "setpriv --reuid {ACCOUNT} --regid {ACCOUNT} --groups {KEY_GROUP} \
+                "setpriv --reuid {KONG_ACCOUNT} --regid {KONG_ACCOUNT} --groups {KEY_GROUP} \
                  --inh-caps +net_bind_service --ambient-caps +net_bind_service env -C /"
             );
             packaged.node["supervisor"] = line.into();
         }
 
         // All nodes use port 443, so each derives its own loopback address from its proxy port.
-        let proxy = text(&packaged.node, "proxy").trim_start_matches("http://");
+        let proxy = str_field(&packaged.node, "proxy").trim_start_matches("http://");
         let (_, port) = proxy.rsplit_once(':').unwrap();
         let [high, low] = port.parse::<u16>().unwrap().to_be_bytes();
         let listen = format!("{proxy}, 127.1.{high}.{low}:443 ssl");
-        reshape(
+        restart_with_settings(
             &packaged.node,
             &[
                 ("proxy_listen", &listen),
                 ("ssl_cert", &certificate),
                 ("ssl_cert_key", &key),
-                ("nginx_user", ACCOUNT),
+                ("nginx_user", KONG_ACCOUNT),
             ],
         );
         packaged
@@ -194,7 +190,7 @@ impl PackagedNode {
             run(Command::new("cp").arg(&real_kong).arg(&self.home));
             real_kong = self.home.join(real_kong.file_name().unwrap());
         }
-        self.forget_calls();
+        self.clear_calls();
         let script = format!(
             "#!/bin/sh\n{{ echo \"call by $(id -u)\"; export -p; }} >>'{}'\nexec '{}' \"$@\"\n",
             self.home.join("calls").display(),
@@ -216,7 +212,7 @@ impl PackagedNode {
     }
 
     pub fn path(&self, key: &str) -> PathBuf {
-        text(&self.node, key).into()
+        str_field(&self.node, key).into()
     }
 
     /// Gives Kong's files to its user again, as an upgrade of the package does.
@@ -226,7 +222,7 @@ impl PackagedNode {
             self.home.join("bin"),
             self.path("prefix"),
         ] {
-            give_to_kong(&directory);
+            chown_to_kong(&directory);
         }
     }
 
@@ -235,22 +231,20 @@ impl PackagedNode {
         fs::read_to_string(self.home.join("calls")).unwrap()
     }
 
-    // RENAME: clear_calls
-    pub fn forget_calls(&self) {
+    pub fn clear_calls(&self) {
         write_with_mode(&self.home.join("calls"), "", 0o666);
     }
 
     /// Runs a line of bash as Kong's user, in the node's home.
     #[track_caller]
-    // RENAME: run_as_kong
-    pub fn as_kong(&self, line: &str) {
-        run(&mut shell_as(kongs_user(), &self.home, line));
+    pub fn run_as_kong(&self, line: &str) {
+        run(&mut shell_as(kong_user_id(), &self.home, line));
     }
 
     /// Starts the agent, and waits until it has observed Kong and reached a member.
     pub fn start_agent(&mut self) {
         let agent = Daemon::agent(&self.config);
-        agent.until_said("connected");
+        agent.wait_for_log("connected");
         self.agent = Some(agent);
     }
 

@@ -40,12 +40,11 @@ pub fn write(
 }
 
 /// A working plugin that sets a response header to its version.
-// RENAME: working
-pub fn good(root: &Path, name: &str, version: &str) -> PathBuf {
+pub fn working(root: &Path, name: &str, version: &str) -> PathBuf {
     with_code(root, name, version, "")
 }
 
-/// Like [`good`], with `code` from line 2 of the handler on.
+/// Like [`working`], with `code` from line 2 of the handler on.
 pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf {
     write(
         root,
@@ -64,8 +63,7 @@ pub fn files(source_dir: &Path, name: &str) -> crate::node_invariants::Files {
 }
 
 /// A plugin that loads only if nginx defines the shared dictionary `dict`. `kctl_toml` is the text of its kctl.toml.
-// RENAME: with_shared_dict
-pub fn needs_dict(
+pub fn with_shared_dict(
     root: &Path,
     name: &str,
     version: &str,
@@ -92,9 +90,13 @@ pub fn needs_dict(
 
 /// A plugin with database migrations, each given as `(name, has_teardown)`. A teardown is the part
 /// that runs after the last node.
-// RENAME: with_migrations
-pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, bool)]) -> PathBuf {
-    let source_dir = good(root, name, version);
+pub fn with_migrations(
+    root: &Path,
+    name: &str,
+    version: &str,
+    migrations: &[(&str, bool)],
+) -> PathBuf {
+    let source_dir = working(root, name, version);
     let migrations_dir = source_dir
         .join("kong/plugins")
         .join(name)
@@ -137,8 +139,7 @@ pub fn broken_init_worker(root: &Path, name: &str, version: &str) -> PathBuf {
 }
 
 /// Like [`broken_init_worker`], but fails only on a node with a file `poison` in its prefix.
-// RENAME: broken_on_poisoned_node
-pub fn poisonable(root: &Path, name: &str, version: &str) -> PathBuf {
+pub fn broken_on_poisoned_node(root: &Path, name: &str, version: &str) -> PathBuf {
     let extra_code = "function Handler:init_worker()\n  if io.open(ngx.config.prefix() .. \"/poison\") then\n    \
                 error(\"this node is poisoned\")\n  end\nend\n";
     write(
@@ -156,8 +157,7 @@ pub struct BrokenPlugin {
     pub kind: &'static str,
     handler: Option<&'static str>,
     schema: Option<&'static str>,
-    // RENAME: expected_error
-    pub words: &'static str,
+    pub expected_error: &'static str,
 }
 
 pub const BROKEN: [BrokenPlugin; 8] = [
@@ -167,19 +167,19 @@ pub const BROKEN: [BrokenPlugin; 8] = [
             "local Handler = { PRIORITY = 1, VERSION = \"9.0.0\"\nfunction Handler:access() end\nreturn Handler",
         ),
         schema: Some(SCHEMA),
-        words: "expected",
+        expected_error: "expected",
     },
     BrokenPlugin {
         kind: "no schema",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.1\" }"),
         schema: None,
-        words: "no configuration schema found for plugin",
+        expected_error: "no configuration schema found for plugin",
     },
     BrokenPlugin {
         kind: "no handler",
         handler: None,
         schema: Some(SCHEMA),
-        words: "not installed",
+        expected_error: "not installed",
     },
     BrokenPlugin {
         kind: "missing dependency",
@@ -187,19 +187,19 @@ pub const BROKEN: [BrokenPlugin; 8] = [
             "local foo = require \"resty.nowhere.foo\"\nreturn { PRIORITY = 1, VERSION = \"9.0.2\" }",
         ),
         schema: Some(SCHEMA),
-        words: "module 'resty.nowhere.foo' not found",
+        expected_error: "module 'resty.nowhere.foo' not found",
     },
     BrokenPlugin {
         kind: "bad PRIORITY",
         handler: Some("return { PRIORITY = \"high\", VERSION = \"9.0.3\" }"),
         schema: Some(SCHEMA),
-        words: "PRIORITY field is not a valid integer number",
+        expected_error: "PRIORITY field is not a valid integer number",
     },
     BrokenPlugin {
         kind: "bad VERSION",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.4.1\" }"),
         schema: Some(SCHEMA),
-        words: "VERSION field does not follow",
+        expected_error: "VERSION field does not follow",
     },
     BrokenPlugin {
         kind: "bad schema",
@@ -207,13 +207,13 @@ pub const BROKEN: [BrokenPlugin; 8] = [
         schema: Some(
             "return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }",
         ),
-        words: "schema",
+        expected_error: "schema",
     },
     BrokenPlugin {
         kind: "returns nothing",
         handler: Some("local Handler = { VERSION = \"9.0.6\" }"),
         schema: Some(SCHEMA),
-        words: "",
+        expected_error: "",
     },
 ];
 

@@ -7,7 +7,7 @@ use std::process::Command;
 use procfs::process::Process;
 use serde_json::Value;
 
-use crate::wait::{saw, until};
+use crate::wait::{record_observation, until};
 
 /// Sends a signal, named as for `kill`: `CONT`, `HUP`.
 #[track_caller]
@@ -25,32 +25,30 @@ pub fn signal(pid: &Value, signal: &str) {
 #[track_caller]
 pub fn kill(pid: &Value) {
     signal(pid, "KILL");
-    until_ended(pid);
+    wait_for_exit(pid);
 }
 
 /// Ends a process as its supervisor would.
 #[track_caller]
 pub fn stop(pid: &Value) {
     signal(pid, "TERM");
-    until_ended(pid);
+    wait_for_exit(pid);
 }
 
 /// Freezes a process. The signal goes to one thread, and the others run on until that thread gets a processor.
 #[track_caller]
-// RENAME: freeze
-pub fn hold(pid: &Value) {
+pub fn freeze(pid: &Value) {
     signal(pid, "STOP");
     until(&format!("{pid} to stop"), || {
-        (saw(state(pid)) == State::Held).then_some(())
+        (record_observation(state(pid)) == State::Frozen).then_some(())
     });
 }
 
 /// Waits until the files and ports of a process are free.
 #[track_caller]
-// RENAME: wait_for_exit
-pub fn until_ended(pid: &Value) {
+pub fn wait_for_exit(pid: &Value) {
     until(&format!("{pid} to end"), || {
-        (saw(state(pid)) == State::Ended).then_some(())
+        (record_observation(state(pid)) == State::Ended).then_some(())
     });
 }
 
@@ -58,8 +56,7 @@ pub fn until_ended(pid: &Value) {
 pub enum State {
     Running,
     /// Frozen by SIGSTOP.
-    // RENAME: Frozen
-    Held,
+    Frozen,
     Ended,
 }
 
@@ -83,7 +80,7 @@ pub fn state(pid: &Value) -> State {
         .filter_map(|task| Some(task.ok()?.stat().ok()?.state));
     let live_states: Vec<char> = states.filter(|state| !has_ended(*state)).collect();
     if !live_states.is_empty() && live_states.into_iter().all(is_stopped) {
-        State::Held
+        State::Frozen
     } else {
         State::Running
     }

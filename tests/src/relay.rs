@@ -27,8 +27,7 @@ impl Relay {
     ///
     /// # Errors
     /// Those of binding a port on loopback.
-    // RENAME: start
-    pub fn to(target: &str) -> io::Result<Self> {
+    pub fn start(target: &str) -> io::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?;
         let state = Arc::<Mutex<State>>::default();
@@ -45,8 +44,7 @@ impl Relay {
     }
 
     /// Closes all open connections, and from now on each new one as soon as it arrives.
-    // RENAME: disconnect
-    pub fn cut(&self) {
+    pub fn disconnect(&self) {
         let mut state = lock(&self.state);
         state.is_cut = true;
         for stream in state.open_streams.drain(..) {
@@ -56,8 +54,7 @@ impl Relay {
     }
 
     /// Forwards new connections again.
-    // RENAME: reconnect
-    pub fn mend(&self) {
+    pub fn reconnect(&self) {
         lock(&self.state).is_cut = false;
     }
 }

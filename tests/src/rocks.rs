@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use kctl_package::rock::source_rock;
+use kctl_package::rock::write_source_rock;
 use kctl_rocks::{Manifest, RockFile};
 use kctl_shared::digest::Digest;
 
@@ -102,7 +102,7 @@ impl TestRock {
 
     /// Writes the source rock into a server's directory, and returns its path.
     pub fn publish(&self, server: &Path) -> PathBuf {
-        let rock = source_rock(&[vec![self.rockspec()], self.sources()].concat()).unwrap();
+        let rock = write_source_rock(&[vec![self.rockspec()], self.sources()].concat()).unwrap();
         publish(server, &format!("{}.src.rock", self.stem()), &rock)
     }
 }
@@ -136,8 +136,7 @@ pub fn publish(server: &Path, file: &str, bytes: &[u8]) -> PathBuf {
 
 /// A request, and the status of its answer.
 #[derive(Clone, Debug)]
-// RENAME: ServedRequest
-pub struct Served {
+pub struct ServedRequest {
     pub path: String,
     pub authorization: Option<String>,
     pub status: u16,
@@ -151,7 +150,7 @@ pub struct WebServer {
     directory: PathBuf,
     /// The header `Authorization` that every request needs.
     required_authorization: Option<String>,
-    served: Arc<Mutex<Vec<Served>>>,
+    served: Arc<Mutex<Vec<ServedRequest>>>,
     /// The end of a path, and the bytes that answer it.
     failure: Arc<Mutex<Option<(String, String)>>>,
 }
@@ -176,8 +175,7 @@ impl WebServer {
     }
 
     /// The requests since the last call.
-    // RENAME: take_requests
-    pub fn served(&self) -> Vec<Served> {
+    pub fn take_requests(&self) -> Vec<ServedRequest> {
         std::mem::take(&mut self.served.lock().unwrap())
     }
 
@@ -202,7 +200,7 @@ impl WebServer {
             headers,
             body,
         } = self.serve_file(&request);
-        self.served.lock().unwrap().push(Served {
+        self.served.lock().unwrap().push(ServedRequest {
             path: request.path,
             authorization: request.authorization,
             status,

@@ -8,9 +8,9 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::kong_nodes::str_field;
 use crate::process::{State, state};
-use crate::shapes::text;
-use crate::wait::{saw, until};
+use crate::wait::{record_observation, until};
 
 impl Cluster {
     /// Waits until every member has applied what the leader has now and stores the artifacts of the installed plugins,
@@ -35,7 +35,7 @@ impl Cluster {
         let digests = status["plugins"]
             .as_array()?
             .iter()
-            .map(|plugin| text(plugin, "digest").to_owned());
+            .map(|plugin| str_field(plugin, "digest").to_owned());
         Some((
             leader["applied_index"].as_u64()?,
             digests.collect::<Vec<_>>(),
@@ -53,7 +53,8 @@ impl Cluster {
                 return Some(());
             }
             // Ask the member itself: the leader knows only what it has sent there.
-            let applied_index = self.metric(text(member, "http"), "kctl_raft_applied_index")?;
+            let applied_index =
+                self.metric(str_field(member, "http"), "kctl_raft_applied_index")?;
             if applied_index < index {
                 return None;
             }
@@ -70,7 +71,7 @@ impl Cluster {
             if state(&node["agent_pid"]) != State::Running {
                 return Some(());
             }
-            let view = self.try_json(&["node", "get", text(node, "id")])?;
+            let view = self.try_json(&["node", "get", str_field(node, "id")])?;
             (view["has_newest_spec"] == true).then_some(())
         });
     }
@@ -81,6 +82,6 @@ fn has_artifact(member: &Value, digest: &str) -> bool {
         return true;
     }
     let file = format!("artifacts/{}.tar", digest.trim_start_matches("sha256:"));
-    let path = Path::new(text(member, "data_dir")).join(file);
-    saw(path.metadata().map(drop)).is_ok()
+    let path = Path::new(str_field(member, "data_dir")).join(file);
+    record_observation(path.metadata().map(drop)).is_ok()
 }

@@ -36,8 +36,7 @@ impl SmallFilesystem {
         assert!(mount(&self.mount_point, &format!("remount,{options}")));
     }
 
-    // RENAME: free_bytes
-    pub fn free(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let stat = rustix::fs::statvfs(&self.mount_point).unwrap();
         stat.f_bavail * stat.f_frsize
     }
@@ -47,7 +46,7 @@ impl SmallFilesystem {
         let ballast = self.mount_point.join("ballast");
         let mut file = fs::File::create(&ballast).unwrap();
         let page = [1; 4096];
-        while self.free() > free && file.write_all(&page).is_ok() {}
+        while self.free_bytes() > free && file.write_all(&page).is_ok() {}
         ballast
     }
 }

@@ -41,8 +41,7 @@ fn apply_time_factor(time: Duration) -> Duration {
 
 /// Records `value` for the timeout message of the current wait, if any, and returns it. The fixtures
 /// that run commands and send requests call this themselves.
-// RENAME: record_observation
-pub fn saw<T: Debug>(value: T) -> T {
+pub fn record_observation<T: Debug>(value: T) -> T {
     OBSERVATIONS.with_borrow_mut(|waits| {
         if let Some(values) = waits.last_mut() {
             values.push(format!("{value:?}"));

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, Io, Timeouts};
-use kctl_sandbox::dev::access::administrator;
+use kctl_sandbox::dev::access::load_admin_credentials;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::cluster::Cluster;
-use crate::wait::saw;
+use crate::wait::record_observation;
 
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(10),
@@ -55,15 +55,16 @@ pub(crate) async fn open(
 
 /// The status with which a member answers a request; 0 if it does not answer.
 pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &str) -> u16 {
-    saw(open(dialer, token, method, url)
-        .await
-        .map_or(0, |(status, _)| status))
+    record_observation(
+        open(dialer, token, method, url)
+            .await
+            .map_or(0, |(status, _)| status),
+    )
 }
 
 /// Sends a request and returns the raw response. Each of `headers` must have its line end. The
 /// request is a POST if `form` is not empty.
-// RENAME: send_raw_request
-pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String {
+pub fn send_raw_request(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String {
     let (host, path) = split_url(url);
     let method = if form.is_empty() { "GET" } else { "POST" };
     let length = form.len();
@@ -109,14 +110,14 @@ impl Cluster {
     }
 
     fn request_as_admin(&self, method: &str, url: &str) -> Option<(u16, Value)> {
-        let (dialer, _) = administrator(&self.dir).unwrap();
+        let (dialer, _) = load_admin_credentials(&self.dir).unwrap();
         block_on(async {
             let (status, mut response) =
                 open(&dialer, Some(&read_admin_token(&self.dir)), method, url).await?;
             let mut text = String::new();
             // A response that ends without TLS's `close_notify` is complete too.
             let _ = response.read_to_string(&mut text).await;
-            Some(saw((
+            Some(record_observation((
                 status,
                 serde_json::from_str(&text).unwrap_or(Value::String(text)),
             )))
@@ -134,9 +135,13 @@ impl Cluster {
 }
 
 /// Calls `on_line` for every line that a member's page sends, until it returns false or the connection ends.
-// RENAME: follow_lines
-pub fn follow(dir: &Path, token: Option<&str>, url: &str, mut on_line: impl FnMut(&str) -> bool) {
-    let (dialer, _) = administrator(dir).unwrap();
+pub fn follow_lines(
+    dir: &Path,
+    token: Option<&str>,
+    url: &str,
+    mut on_line: impl FnMut(&str) -> bool,
+) {
+    let (dialer, _) = load_admin_credentials(dir).unwrap();
     let token = token.map_or_else(|| read_admin_token(dir), str::to_owned);
     block_on(async {
         let Some((_, response)) = open(&dialer, Some(&token), "GET", url).await else {

@@ -17,7 +17,7 @@ use kctl_shared::spec::{
     EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, ReleaseRef, SignaturePolicy,
 };
 
-use crate::state::configs::suspended;
+use crate::state::configs::suspended_plugins;
 use crate::state::ephemeral::{self, EphemeralAgent};
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{
@@ -48,7 +48,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         .hold
         .as_ref()
         .map(|hold| HoldSpec { drain: hold.drain });
-    if let Some(grant) = record.leaves_under() {
+    if let Some(grant) = record.leaving_grant() {
         // A leaving node removes everything that kctl put there.
         let leftovers = leftovers_on(group, node).map(|(name, _)| name);
         for name in group.plugins.keys().chain(leftovers) {
@@ -189,7 +189,7 @@ fn plugin_spec(
         return is_concerned.then_some(spec);
     };
 
-    let release = state.release_ref(operation.subject());
+    let release = state.release_ref(operation.subject_release());
     if let Some(grant) = grant_after_last_wave(operation, node, record) {
         spec.grant = grant;
         spec.enabled = release.clone();
@@ -198,7 +198,7 @@ fn plugin_spec(
     }
 
     // Each step that was dispatched to the node changes its spec; the last one decides.
-    let previous = match operation.before() {
+    let previous = match operation.former_release() {
         Some(installed) if plugin.target.includes(node) => state.release_ref(installed),
         _ => None,
     };
@@ -260,11 +260,11 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
     if operation.kind == OperationKind::Remove || !operation.target.includes(node) {
         return None;
     }
-    match operation.current() {
+    match operation.current_step() {
         // An undo is re-creating entities, and the node needs the plugin for them.
         Some(step) if step.kind == StepKind::Attach => Some(operation.applier.as_ref()?.grant),
         // The operation is about to succeed. An ephemeral node must not drop what the group now has.
-        None if operation.phase == Phase::Progressing => record.arrived(),
+        None if operation.phase == Phase::Progressing => record.arrival_grant(),
         _ => None,
     }
 }
@@ -274,7 +274,7 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
 fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
     let entry = step.nodes.get(node)?;
     // An ephemeral node may return before the clock has moved, so compare log positions too.
-    if entry.dispatched_at < Some(record.joined_at) || entry.grant <= record.arrived() {
+    if entry.dispatched_at < Some(record.joined_at) || entry.grant <= record.arrival_grant() {
         return None;
     }
     entry.grant
@@ -375,7 +375,7 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
         write: revision.applied.is_none()
             && !(group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted()),
         heal: group.configs.heal || group.configs.in_files,
-        except: suspended(state, group),
+        except: suspended_plugins(state, group),
         refused: revision.applied.clone().unwrap_or_default(),
         held: group.hold.is_some() || (group.configs.in_files && state.is_held(node)),
     })

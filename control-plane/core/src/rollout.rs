@@ -149,7 +149,7 @@ impl BusyNodes {
     fn of(state: &ClusterState) -> Self {
         let mut reloading: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for operation in state.live_operations() {
-            if let Some(step) = operation.current().filter(|step| step.kind.reloads()) {
+            if let Some(step) = operation.current_step().filter(|step| step.kind.reloads()) {
                 let nodes = reloading.entry(operation.group.clone()).or_default();
                 nodes.extend(step.acting_nodes().cloned());
             }
@@ -207,7 +207,7 @@ impl<'a> PlanningRound<'a> {
     fn wait_for(&mut self, node: &NodeId, reason: Code, message: String) -> Option<Command> {
         let is_silent = reason == Code::AGENT_UNREACHABLE;
         let since = if is_silent {
-            self.fleet.seen(node)
+            self.fleet.last_seen(node)
         } else {
             self.step_started_at()
         };
@@ -221,7 +221,7 @@ impl<'a> PlanningRound<'a> {
 
     fn step_started_at(&self) -> Timestamp {
         self.operation
-            .current()
+            .current_step()
             .and_then(|step| step.started_at)
             .unwrap_or(self.now)
     }
@@ -289,7 +289,7 @@ impl<'a> PlanningRound<'a> {
     /// Plans the operation's next command. The first rule that has one wins.
     fn plan_next_command(&mut self, busy_nodes: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
-        let Some(step) = operation.current() else {
+        let Some(step) = operation.current_step() else {
             return served::plan_finish(self);
         };
 

@@ -43,12 +43,12 @@ mod restored;
 mod step_nodes;
 
 pub use audit::{CONTROL_PLANE, is_within};
-pub use catalogue::{ensure_no_conflict, find_conflict, is_signed, same_content};
+pub use catalogue::{ensure_no_conflict, ensure_same_content, ensure_signed, find_conflict};
 pub use command::{Command, Event, LogStamp, Rejection};
 pub use model::{ClusterState, SealingKey};
-pub use pin::not_pinned;
-pub use registration::presented;
-pub use restored::restored;
+pub use pin::ensure_not_pinned;
+pub use registration::plan_registration;
+pub use restored::restore_from_backup;
 pub use stored::{command, model, operation, window};
 
 /// Applies one committed command. All guards are checked here, not only before proposing: if the state has changed in

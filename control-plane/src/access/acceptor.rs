@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kctl_net::network::{Io, Listener, cause};
+use kctl_net::network::{Io, Listener, find_fault};
 use kctl_net::tls::{Alpn, CertificateStatus, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -148,10 +148,10 @@ impl Acceptor {
                 .peer
                 .certificate
                 .clone()
-                .and_then(|presented| presented.valid().err()),
+                .and_then(|presented| presented.into_valid().err()),
             Err(error) => {
                 tracing::debug!(%address, %error, "a connection failed before its first request");
-                cause(error)
+                find_fault(error)
             }
         };
         if let Some(fault) = fault

@@ -11,7 +11,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use kctl_net::tls::{CertificateStatus, Token};
-use kctl_shared::audit::CLIENT;
+use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -83,8 +83,7 @@ impl Authorizer {
     }
 
     /// Whether requests need credentials.
-    // RENAME: requires_credentials
-    pub fn is_closed(&self) -> bool {
+    pub fn requires_credentials(&self) -> bool {
         self.encrypted || self.consensus.with_state(|state| state.access.required)
     }
 
@@ -101,14 +100,20 @@ impl Authorizer {
     ) -> Result<(Caller, Option<Permit>), Fault> {
         let certificate = self.caller_certificate(peer, headers)?;
 
-        if !self.is_closed() {
+        if !self.requires_credentials() {
             mark_authenticated(peer);
             let right = match certificate {
                 Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
                 _ => Privilege::All,
             };
             let name = claimed_name(headers);
-            return Ok((Caller { name, right }, None));
+            return Ok((
+                Caller {
+                    name,
+                    privilege: right,
+                },
+                None,
+            ));
         }
 
         let authenticated = match (bearer_token(headers).or(fallback_token), certificate) {
@@ -119,14 +124,14 @@ impl Authorizer {
         let caller = match authenticated.and_then(|caller| authorize(rule, caller)) {
             Err(_) if rule.open => Caller {
                 name: claimed_name(headers),
-                right: Privilege::Open,
+                privilege: Privilege::Anonymous,
             },
             result => result?,
         };
 
         // The name of an anonymous caller is not verified, so its requests count by connection.
-        let permit = match (&caller.right, peer) {
-            (Privilege::Open, Some(ConnectionPeer { connection, .. })) => {
+        let permit = match (&caller.privilege, peer) {
+            (Privilege::Anonymous, Some(ConnectionPeer { connection, .. })) => {
                 self.request_counts.acquire(
                     format!(
                         "connection {} from {}",
@@ -154,9 +159,9 @@ impl Authorizer {
         let Some(forwarded) = headers.get(FORWARDED) else {
             return Ok(peer_certificate);
         };
-        if self.is_closed() {
+        if self.requires_credentials() {
             let holder = peer_certificate
-                .and_then(|peer_certificate| peer_certificate.valid().ok())
+                .and_then(|peer_certificate| peer_certificate.into_valid().ok())
                 .map(|shown| shown.holder);
             let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
             let member = member
@@ -180,13 +185,13 @@ impl Authorizer {
             let record = state.access.find(&id, &hash, Timestamp::now())?;
             match &record.purpose {
                 TokenPurpose::Requests { once: true, .. }
-                    if !LOGIN_METHODS.contains(&rule.what) =>
+                    if !LOGIN_METHODS.contains(&rule.endpoint) =>
                 {
                     Err(only_for_login(&id))
                 }
                 TokenPurpose::Requests { role, group, .. } => Ok(Caller {
                     name: format!("{} ({id})", record.name),
-                    right: Privilege::Person {
+                    privilege: Privilege::Person {
                         role: *role,
                         group: group.clone(),
                         token: (id, hash),
@@ -208,30 +213,31 @@ impl Authorizer {
     ) -> Result<Caller, Fault> {
         let shown = match certificate {
             CertificateStatus::Expired { shown, at, .. }
-                if rule.what == RENEW_METHOD
+                if rule.endpoint == RENEW_METHOD
                     && matches!(shown.holder.subject, Subject::Node(_))
                     && Timestamp::now().since(at) < self.renew_expired_ms =>
             {
                 shown
             }
-            other => other.valid()?,
+            other => other.into_valid()?,
         };
-        if !METHODS_ACCEPTING_REVOKED.contains(&rule.what) && !BOOT_METHODS.contains(&rule.what) {
+        if !METHODS_ACCEPTING_REVOKED.contains(&rule.endpoint)
+            && !BOOT_METHODS.contains(&rule.endpoint)
+        {
             self.consensus
                 .with_state(|state| check_holder(state, &shown.holder))?;
         }
         Ok(Caller {
             name: shown.holder.subject.to_string(),
-            right: Privilege::Machine(shown),
+            privilege: Privilege::Machine(shown),
         })
     }
 
     /// Returns once the caller's token is revoked or has expired. Never returns for other callers.
-    // RENAME: wait_for_revocation
-    pub async fn revoked(&self, caller: &Caller) -> Fault {
+    pub async fn wait_for_revocation(&self, caller: &Caller) -> Fault {
         let Privilege::Person {
             token: (id, hash), ..
-        } = &caller.right
+        } = &caller.privilege
         else {
             return std::future::pending().await;
         };
@@ -271,7 +277,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 /// The name that a client gives itself in a cluster without credentials. Nothing verifies it.
 fn claimed_name(headers: &HeaderMap) -> String {
     let claim = headers
-        .get(CLIENT)
+        .get(CLIENT_METADATA_KEY)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
     // A client cannot claim to be the control plane or a node.
@@ -283,8 +289,8 @@ fn claimed_name(headers: &HeaderMap) -> String {
 
 /// Returns the caller if it satisfies `rule`.
 fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
-    let method = rule.what.rsplit('.').next().unwrap_or_default();
-    let is_allowed = match &caller.right {
+    let method = rule.endpoint.rsplit('.').next().unwrap_or_default();
+    let is_allowed = match &caller.privilege {
         Privilege::Person { role, group, .. } => match (rule.role, group) {
             (Some(needed), _) if *role < needed => {
                 return Err(role_too_low(&caller.name, *role, needed, method));
@@ -295,7 +301,7 @@ fn authorize(rule: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
         },
         Privilege::Machine(_) if caller.node().is_some() => rule.nodes,
         Privilege::Machine(_) => rule.members,
-        Privilege::All | Privilege::Open => false,
+        Privilege::All | Privilege::Anonymous => false,
     };
     if is_allowed || rule.open {
         return Ok(caller);

@@ -1,7 +1,7 @@
 //! The caller of the current request, for the handlers whose decision depends on more than the method.
 //!
 //! A token for one group is checked where commands are proposed, by the subjects of their audit records. Handlers that
-//! reach an agent or a group's stored configurations check it with [`may_use`].
+//! reach an agent or a group's stored configurations check it with [`ensure_group_allowed`].
 //!
 //! Only the task of a gRPC request has a caller. In a spawned task, a response stream or an HTTP handler, [`caller`] and
 //! every check that uses it fail. Read the caller before that, and pass it on.
@@ -25,8 +25,7 @@ tokio::task_local! {
 pub struct Caller {
     /// The author in the audit log.
     pub name: String,
-    // RENAME: privilege
-    pub right: Privilege,
+    pub privilege: Privilege,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,14 +41,13 @@ pub enum Privilege {
     },
     Machine(VerifiedCertificate),
     /// A caller without valid credentials, who may use only the open methods.
-    // RENAME: Anonymous
-    Open,
+    Anonymous,
 }
 
 impl Caller {
     /// The certificate that the caller showed.
     pub fn certificate(&self) -> Option<&VerifiedCertificate> {
-        match &self.right {
+        match &self.privilege {
             Privilege::Machine(certificate) => Some(certificate),
             _ => None,
         }
@@ -98,15 +96,17 @@ pub(super) fn credentials_required() -> Fault {
 ///
 /// # Errors
 /// `ROLE_TOO_LOW`, `CREDENTIALS_REQUIRED`, and as [`caller`].
-// RENAME: ensure_role
-pub fn require(needed: Role, action: &str) -> Result<(), Fault> {
-    let Caller { name, right } = caller()?;
+pub fn ensure_role(needed: Role, action: &str) -> Result<(), Fault> {
+    let Caller {
+        name,
+        privilege: right,
+    } = caller()?;
     match right {
         Privilege::Person { role, .. } if role < needed => {
             Err(role_too_low(&name, role, needed, action))
         }
         Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
-        Privilege::Open => Err(credentials_required()),
+        Privilege::Anonymous => Err(credentials_required()),
     }
 }
 
@@ -124,8 +124,7 @@ pub(super) fn role_too_low(name: &str, role: Role, needed: Role, action: &str) -
 ///
 /// # Errors
 /// `NODE_MISMATCH`.
-// RENAME: ensure_own_node
-pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
+pub fn ensure_own_node(caller: &Caller, node: &str) -> Result<(), Fault> {
     match caller.node() {
         Some(own) if own.as_str() != node => {
             let message = format!(
@@ -159,9 +158,11 @@ pub(super) fn group_not_allowed(name: &str, group: &GroupName) -> Fault {
 ///
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, and as [`caller`].
-// RENAME: ensure_command_allowed
-pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
-    let Caller { name, right } = caller()?;
+pub fn ensure_command_allowed(state: &ClusterState, command: &Command) -> Result<(), Fault> {
+    let Caller {
+        name,
+        privilege: right,
+    } = caller()?;
     let Privilege::Person {
         group: Some(group),
         token: (token_id, _),
@@ -182,15 +183,17 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `GROUP_NOT_ALLOWED`, `CREDENTIALS_REQUIRED`, and as [`caller`].
-// RENAME: ensure_group_allowed
-pub fn may_use(group: &GroupName) -> Result<(), Fault> {
-    let Caller { name, right } = caller()?;
+pub fn ensure_group_allowed(group: &GroupName) -> Result<(), Fault> {
+    let Caller {
+        name,
+        privilege: right,
+    } = caller()?;
     match right {
         Privilege::Person {
             group: Some(own), ..
         } if own != *group => Err(group_not_allowed(&name, &own)),
         Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
-        Privilege::Open => Err(credentials_required()),
+        Privilege::Anonymous => Err(credentials_required()),
     }
 }
 

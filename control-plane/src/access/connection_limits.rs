@@ -20,10 +20,9 @@ const MAX_CONNECTIONS: usize = 65_536;
 /// gateway.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = MAX_CONNECTIONS / 2;
 /// Most anonymous connections. This bounds the memory that callers without credentials can occupy.
-// RENAME: MAX_ANONYMOUS_CONNECTIONS
-pub const ANONYMOUS: usize = 1_024;
+pub const MAX_ANONYMOUS_CONNECTIONS: usize = 1_024;
 /// A younger anonymous connection is never evicted. This is enough for a handshake between continents. During a flood, a
-/// listener accepts [`ANONYMOUS`] connections in this time.
+/// listener accepts [`MAX_ANONYMOUS_CONNECTIONS`] connections in this time.
 const GRACE: Duration = Duration::from_millis(400);
 /// If this many connections authenticate within [`BURST_WINDOW`], agents are reconnecting, and the
 /// slots become free by themselves. Evicting handshakes then would waste the work on them.
@@ -109,7 +108,7 @@ impl ConnectionLimiter {
 
     /// Frees a slot if all are taken. Returns whether one is free now.
     pub fn make_room(&self) -> bool {
-        let has_room = self.table().anonymous < ANONYMOUS;
+        let has_room = self.table().anonymous < MAX_ANONYMOUS_CONNECTIONS;
         has_room || self.evict()
     }
 
@@ -192,7 +191,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_handshakes_keep_their_places_while_many_succeed() {
         let limiter = ConnectionLimiter::default();
-        let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + BURST_CONNECTIONS)
+        let agents: Vec<ConnectionPermit> = (0..MAX_ANONYMOUS_CONNECTIONS + BURST_CONNECTIONS)
             .map(|_| limiter.register([10, 0, 0, 1].into()).unwrap())
             .collect();
         tokio::time::advance(GRACE).await;
@@ -211,7 +210,9 @@ mod tests {
         let other_host = register(1);
         let authenticated = register(2);
         authenticated.mark_authenticated();
-        let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| register(2)).collect();
+        let flood: Vec<ConnectionPermit> = (1..MAX_ANONYMOUS_CONNECTIONS)
+            .map(|_| register(2))
+            .collect();
         assert!(!limiter.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
         assert!(limiter.make_room());

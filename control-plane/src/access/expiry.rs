@@ -19,8 +19,7 @@ const LONG_LIVED_MS: u64 = 7 * DAY_MS;
 const MAX_TOKENS: usize = 20;
 
 /// Adds the expiries and their warnings to the leader's view.
-// RENAME: add_expiries
-pub fn describe(
+pub fn add_expiries(
     view: &mut ClusterView,
     access: &Access,
     authority: Option<Validity>,
@@ -30,7 +29,7 @@ pub fn describe(
     if let Some(validity) = authority {
         view.expiries
             .push(expiry_view("authority", String::new(), validity));
-        if validity.is_ending(now, AUTHORITY_NOTICE_MS) {
+        if validity.expires_soon(now, AUTHORITY_NOTICE_MS) {
             view.conditions.push(expiry_warning(
                 Code::AUTHORITY_EXPIRING,
                 "the certificate authority",
@@ -54,7 +53,7 @@ pub fn describe(
         let validity = validity(token);
         view.expiries
             .push(expiry_view("token", id.clone(), validity));
-        if validity.is_ending(now, TOKEN_NOTICE_MS) {
+        if validity.expires_soon(now, TOKEN_NOTICE_MS) {
             let subject = format!("the token {id} ({})", token.name);
             view.conditions.push(expiry_warning(
                 Code::TOKEN_EXPIRING,
@@ -77,7 +76,7 @@ fn expiry_view(kind: &str, subject: String, validity: Validity) -> ExpiryView {
 fn expiry_warning(code: Code, subject: &str, validity: Validity, now: Timestamp) -> Condition {
     Condition {
         code: code.into(),
-        message: format!("{subject} {}", validity.ending(now)),
+        message: format!("{subject} {}", validity.describe_expiry(now)),
         facts: None,
     }
 }

@@ -46,7 +46,8 @@ impl Forwarder {
     ) -> Option<String> {
         // Members can call the leader directly. Forwarding at most once prevents loops.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
-        if rule.local || self.publisher.leads() || is_member || headers.contains_key(FORWARDED) {
+        if rule.local || self.publisher.is_leader() || is_member || headers.contains_key(FORWARDED)
+        {
             return None;
         }
         // An older leader would take the request for this member's own.

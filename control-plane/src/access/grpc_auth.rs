@@ -13,7 +13,7 @@ use futures_util::{TryStreamExt as _, stream};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
-use kctl_shared::codec::pieces_of;
+use kctl_shared::codec::chunks_of;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tonic::Status;
@@ -93,7 +93,7 @@ where
         let authorizer = self.authorizer;
         Ok(make_revocable(
             response,
-            async move { authorizer.revoked(&caller).await },
+            async move { authorizer.wait_for_revocation(&caller).await },
             permit,
         ))
     }
@@ -142,7 +142,7 @@ where
         let interruption = async move {
             let revoked = forwarder
                 .shutdown
-                .run_until_cancelled(authorizer.revoked(&caller))
+                .run_until_cancelled(authorizer.wait_for_revocation(&caller))
                 .await;
             revoked
                 .unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
@@ -210,7 +210,7 @@ impl hyper::body::Body for RevocableBody {
 fn split_into_pieces(body: Body) -> Body {
     let split = |data| {
         stream::iter(
-            pieces_of(SESSION_PIECE_BYTES, data)
+            chunks_of(SESSION_PIECE_BYTES, data)
                 .map(Frame::data)
                 .map(Ok::<_, Status>),
         )

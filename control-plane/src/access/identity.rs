@@ -41,8 +41,7 @@ const NEW_AUTHORITY_FILE: &str = "authority";
 /// In the data directory: the first administrator's token, until it was used. An empty file asks the leader for a new one.
 const ADMIN_TOKEN_FILE: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
-// RENAME: RENEWAL_CHECK_INTERVAL
-pub const CHECK: Duration = Duration::from_secs(2);
+pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the first administrator may take to log in. Afterwards there is another token.
 const FIRST_LOGIN_MS: u64 = DAY_MS;
 /// The lifetime of a token from `admin_token_file`.
@@ -63,8 +62,7 @@ pub struct MemberIdentity {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
-// RENAME: load_certificates
-pub fn stored(config: &Config) -> Result<Material, Fault> {
+pub fn load_certificates(config: &Config) -> Result<Material, Fault> {
     match &config.tls.cert_file {
         Some(_) => load_configured_certificates(config),
         None => Ok(Material::load(&config.data_dir.join(CERTIFICATES_FILE))?.unwrap_or_default()),
@@ -75,8 +73,7 @@ pub fn stored(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
-// RENAME: save_certificates
-pub fn store(config: &Config, material: &Material) -> Result<(), Fault> {
+pub fn save_certificates(config: &Config, material: &Material) -> Result<(), Fault> {
     material.save(&config.data_dir.join(CERTIFICATES_FILE))
 }
 
@@ -103,14 +100,17 @@ fn load_configured_certificates(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `JOIN_TOKEN_REQUIRED`, why the cluster refuses a token, `CERTIFICATE_INVALID`.
-// RENAME: obtain_first_certificate
-pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> Result<(), Fault> {
+pub async fn obtain_first_certificate(
+    config: &Config,
+    keys: &Keys,
+    network: Arc<dyn Network>,
+) -> Result<(), Fault> {
     if keys.can_serve() || !config.is_encrypted() || has_store(config) {
         return Ok(());
     }
     let material = if config.join.is_none() {
         let authority = load_or_create_authority(config)?;
-        let issued = CertificateNames::of(config)?.certify(config.id, &authority)?;
+        let issued = CertificateNames::from_config(config)?.certify(config.id, &authority)?;
         Material {
             trusted: authority.certificate,
             always: true,
@@ -126,8 +126,8 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
                 "on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here",
             ));
         };
-        let names = CertificateNames::of(config)?;
-        let material = tls::certify(
+        let names = CertificateNames::from_config(config)?;
+        let material = tls::request_certificate(
             network,
             &token,
             &Subject::Member(config.id),
@@ -139,7 +139,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
         material
     };
     keys.replace(material.clone())?;
-    store(config, &material)
+    save_certificates(config, &material)
 }
 
 /// Returns the authority of a new cluster: the configured one, the one that an earlier start
@@ -147,7 +147,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
 fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
-        return Authority::given(&read(certificate)?, read(key)?);
+        return Authority::from_pem(&read(certificate)?, read(key)?);
     }
     let path = config.data_dir.join(NEW_AUTHORITY_FILE);
     if let Some(authority) = std::fs::read(&path)
@@ -200,7 +200,8 @@ impl MemberIdentity {
 
     /// Adopts a certificate for a new key of this member, issued by itself.
     fn issue_own_certificate(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
-        let issued = CertificateNames::of(&self.config)?.certify(self.config.id, authority)?;
+        let issued =
+            CertificateNames::from_config(&self.config)?.certify(self.config.id, authority)?;
         self.adopt(Material {
             trusted,
             always: self.needs_tls(),
@@ -218,17 +219,18 @@ impl MemberIdentity {
     ///
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
-    // RENAME: reissue_if_unusable
-    pub fn catch_up(&self) -> Result<(), Fault> {
+    pub fn reissue_if_unusable(&self) -> Result<(), Fault> {
         let has_names = self.config.tls.cert_file.is_some()
-            || CertificateNames::of(&self.config)?.fit(&self.keys.material());
+            || CertificateNames::from_config(&self.config)?
+                .match_certificate(&self.keys.material());
         if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
         match self.authority()? {
             Some(authority) => self.issue_own_certificate(
                 &authority,
-                self.consensus.with_state(|state| state.access.trusted()),
+                self.consensus
+                    .with_state(|state| state.access.trusted_authorities()),
             ),
             None if self.config.is_encrypted() && !self.keys.can_serve() => {
                 let message = "the configuration has https:// addresses, but this member's cluster is not encrypted";
@@ -281,8 +283,7 @@ impl MemberIdentity {
     }
 
     /// Keeps the tokens and this member's certificate up to date, until `shutdown`.
-    // RENAME: run
-    pub async fn keep(self, shutdown: CancellationToken) {
+    pub async fn run(self, shutdown: CancellationToken) {
         loop {
             if let Err(fault) = self.ensure_admin_access().await {
                 tracing::warn!(%fault, "cannot make a token for the administrator; retrying");
@@ -297,7 +298,7 @@ impl MemberIdentity {
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(CHECK) => {}
+                () = tokio::time::sleep(RENEWAL_CHECK_INTERVAL) => {}
             }
         }
     }
@@ -338,7 +339,7 @@ impl MemberIdentity {
             self.delete_used_admin_token();
             // Followers seal the dashboard's sessions, but cannot create the key.
             if self.is_leader() {
-                self.vault.prepare().await?;
+                self.vault.ensure_key().await?;
             }
         }
         Ok(())
@@ -352,7 +353,9 @@ impl MemberIdentity {
                 .keys
                 .replace(load_configured_certificates(&self.config)?);
         }
-        let trusted = self.consensus.with_state(|state| state.access.trusted());
+        let trusted = self
+            .consensus
+            .with_state(|state| state.access.trusted_authorities());
         if trusted.is_empty() {
             return Ok(());
         }
@@ -365,8 +368,8 @@ impl MemberIdentity {
                 .is_some_and(|issuer| material.chain.ends_with(issuer))
         });
         if !has_current_issuer
-            || self.keys.are_old()
-            || !CertificateNames::of(&self.config)?.fit(&material)
+            || self.keys.needs_renewal()
+            || !CertificateNames::from_config(&self.config)?.match_certificate(&material)
         {
             if let Some(authority) = self.authority()? {
                 self.issue_own_certificate(&authority, trusted)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kctl_net::endpoint::host_of;
-use kctl_net::tls::{Authority, LIFETIME, MEMBER, Material, new_key};
+use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, MEMBER_DNS_NAME, Material, new_key};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -31,8 +31,7 @@ impl CertificateNames {
     ///
     /// # Errors
     /// `ADDRESS_INVALID`.
-    // RENAME: from_address
-    pub fn at(address: &MemberAddress) -> Result<Self, Fault> {
+    pub fn from_address(address: &MemberAddress) -> Result<Self, Fault> {
         let hosts = [&address.grpc, &address.http, &address.raft]
             .map(|url| host_of(url).map(normalize_host));
         Ok(Self {
@@ -43,9 +42,8 @@ impl CertificateNames {
 
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
-    // RENAME: from_config
-    pub fn of(config: &Config) -> Result<Self, Fault> {
-        let mut configured = Self::at(&config.address()?)?.configured;
+    pub fn from_config(config: &Config) -> Result<Self, Fault> {
+        let mut configured = Self::from_address(&config.address()?)?.configured;
         configured.extend(config.tls.names.iter().map(|name| normalize_host(name)));
 
         let listen = &config.listen;
@@ -68,10 +66,9 @@ impl CertificateNames {
     }
 
     /// Whether the certificate has every configured name, and none that was taken out of the configuration.
-    // RENAME: match_certificate
-    pub fn fit(&self, material: &Material) -> bool {
+    pub fn match_certificate(&self, material: &Material) -> bool {
         let hosts = material.hosts();
-        let is_wanted = |host: &String| host == MEMBER || self.implied.contains(host);
+        let is_wanted = |host: &String| host == MEMBER_DNS_NAME || self.implied.contains(host);
         self.configured.is_subset(&hosts) && hosts.difference(&self.configured).all(is_wanted)
     }
 
@@ -81,8 +78,12 @@ impl CertificateNames {
     /// As [`Self::check`].
     pub fn certify(&self, id: u64, authority: &Authority) -> Result<Material, Fault> {
         let (key, request) = new_key()?;
-        let chain =
-            authority.issue(&Subject::Member(id).into(), &request, &self.all(), LIFETIME)?;
+        let chain = authority.issue(
+            &Subject::Member(id).into(),
+            &request,
+            &self.all(),
+            CERTIFICATE_LIFETIME,
+        )?;
         let material = Material {
             chain,
             key,

@@ -10,8 +10,7 @@ use crate::state::access::Role;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessRule {
     /// `package.Service/Method`, or HTTP method and route.
-    // RENAME: endpoint
-    pub what: &'static str,
+    pub endpoint: &'static str,
     /// Needs no credentials.
     pub open: bool,
     /// People and scripts with this role or a higher one.
@@ -27,7 +26,7 @@ pub struct AccessRule {
 }
 
 const NOBODY: AccessRule = AccessRule {
-    what: "",
+    endpoint: "",
     open: false,
     role: None,
     nodes: false,
@@ -38,7 +37,7 @@ const NOBODY: AccessRule = AccessRule {
 
 const fn open(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         open: true,
         ..NOBODY
     }
@@ -46,7 +45,7 @@ const fn open(what: &'static str) -> AccessRule {
 
 const fn viewer(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         role: Some(Role::Viewer),
         ..NOBODY
     }
@@ -54,7 +53,7 @@ const fn viewer(what: &'static str) -> AccessRule {
 
 const fn operator(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         role: Some(Role::Operator),
         ..NOBODY
     }
@@ -62,7 +61,7 @@ const fn operator(what: &'static str) -> AccessRule {
 
 const fn admin(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         role: Some(Role::Admin),
         ..NOBODY
     }
@@ -70,7 +69,7 @@ const fn admin(what: &'static str) -> AccessRule {
 
 const fn nodes(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         nodes: true,
         ..NOBODY
     }
@@ -78,7 +77,7 @@ const fn nodes(what: &'static str) -> AccessRule {
 
 const fn members(what: &'static str) -> AccessRule {
     AccessRule {
-        what,
+        endpoint: what,
         members: true,
         local: true,
         ..NOBODY
@@ -251,7 +250,7 @@ pub const TABLE: &[AccessRule] = &[
 
 /// The row of a method or route.
 pub fn find(what: &str) -> Option<&'static AccessRule> {
-    TABLE.iter().find(|row| row.what == what)
+    TABLE.iter().find(|row| row.endpoint == what)
 }
 
 // A new method without a row does not compile.
@@ -269,7 +268,7 @@ const _: () = {
 const fn is_listed(method: &str) -> bool {
     let mut row = 0;
     while row < TABLE.len() {
-        if is_same(TABLE[row].what.as_bytes(), method.as_bytes()) {
+        if is_same(TABLE[row].endpoint.as_bytes(), method.as_bytes()) {
             return true;
         }
         row += 1;

@@ -20,8 +20,7 @@ const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in 
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
-// RENAME: ensure_loaded_everywhere
-pub(crate) fn check(
+pub(crate) fn ensure_loaded_everywhere(
     sources: ViewSources<'_>,
     group: &GroupName,
     plugins: &BTreeSet<String>,
@@ -38,7 +37,7 @@ pub(crate) fn check(
     {
         let nodes_without_plugin: Vec<&str> = sources
             .state
-            .staying_in(group)
+            .staying_nodes_of(group)
             .filter(|(id, node)| {
                 !is_enabled_on(sources, id, plugin)
                     && !will_start_with(sources, id, node, installed)
@@ -80,7 +79,7 @@ fn is_enabled_on(sources: ViewSources<'_>, node: &NodeId, plugin: &PluginName) -
 fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &Plugin) -> bool {
     plugin.release.is_some()
         && plugin.target.includes(id)
-        && node.arrived() > Some(plugin.grant)
+        && node.arrival_grant() > Some(plugin.grant)
         && sources
             .fleet
             .status(id)
@@ -94,7 +93,7 @@ fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &
 pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
     let mut reports = sources
         .state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .filter_map(|(node, _)| sources.fleet.status(node))
         .peekable();
     if reports.peek().is_none() || reports.any(|status| status.kong.posted.is_none()) {
@@ -111,12 +110,11 @@ pub(crate) fn ensure_not_posted(sources: ViewSources<'_>, group: &GroupName) -> 
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-// RENAME: ensure_writable
-pub(crate) fn can_write(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+pub(crate) fn ensure_writable(sources: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
     ensure_not_posted(sources, group)?;
 
-    let may_write_files = sources.state.configures_files(group);
-    let mut nodes = sources.state.staying_in(group).peekable();
+    let may_write_files = sources.state.has_configs_in_files(group);
+    let mut nodes = sources.state.staying_nodes_of(group).peekable();
     let without_database =
         nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());
     if !without_database || may_write_files {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, PluginName};
@@ -38,7 +38,7 @@ impl ConfigOwner {
         {
             return Self::Group;
         }
-        let control_plane_groups = others(sources, group, &KongRole::ControlPlane);
+        let control_plane_groups = peer_groups_with_role(sources, group, &KongRole::ControlPlane);
         if !control_plane_groups.is_empty() {
             return Self::OtherGroups(control_plane_groups);
         }
@@ -59,8 +59,7 @@ impl ConfigOwner {
 }
 
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
-// RENAME: peer_groups_with_role
-pub(crate) fn others(
+pub(crate) fn peer_groups_with_role(
     sources: &ViewSources<'_>,
     group: &GroupName,
     role: &KongRole,
@@ -182,7 +181,7 @@ fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(
     let Operation { plugin, group, .. } = removal;
     let live_nodes = sources
         .state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .map(|(node, _)| node)
         .filter(|node| sources.fleet.liveness(node, sources.now) == Liveness::Live);
     let nodes_using_plugin = live_nodes.filter(|node| {
@@ -199,7 +198,7 @@ fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(
     let message = format!(
         "{plugin} is still in the cached configuration of {}: the control plane still configures it, or the deletion has not \
          arrived there yet",
-        names(&nodes_using_plugin)
+        join_names(&nodes_using_plugin)
     );
     Err(Fault::new(Code::DATA_PLANE_BEHIND, message).hint(configs_gone_hint(sources, removal)))
 }

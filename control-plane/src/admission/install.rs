@@ -18,7 +18,7 @@ use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
 use crate::state::operation::OperationKind;
-use crate::state::{is_signed, not_pinned, same_content};
+use crate::state::{ensure_not_pinned, ensure_same_content, ensure_signed};
 use crate::views::ViewSources;
 
 pub(crate) fn install(
@@ -51,8 +51,8 @@ pub(super) fn install_revision(
     } else {
         ""
     };
-    is_signed(state, &change.group, &change.plugin, &digest, new_signature)?;
-    not_pinned(state, &change.group, &change.plugin, &version)?;
+    ensure_signed(state, &change.group, &change.plugin, &digest, new_signature)?;
+    ensure_not_pinned(state, &change.group, &change.plugin, &version)?;
 
     let plugin_record = state.plugin(&change.group, &change.plugin);
     let previous = plugin_record.and_then(Plugin::installed);
@@ -129,7 +129,7 @@ fn version_of(
     {
         Some(release) => Ok(release.version.clone()),
         None if request.dry_run => {
-            same_content(state, &change.plugin, &request.version, digest)?;
+            ensure_same_content(state, &change.plugin, &request.version, digest)?;
             Ok(request.version.clone())
         }
         None => {
@@ -181,7 +181,7 @@ fn ensure_not_partial(
         return Ok(());
     };
     let mut nodes_with_plugin = state
-        .staying_in(&change.group)
+        .staying_nodes_of(&change.group)
         .filter(|(id, _)| plugin_record.target.includes(id));
     match nodes_with_plugin.find(|(id, _)| !named.contains(*id)) {
         None => Ok(()),

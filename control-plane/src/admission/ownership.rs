@@ -3,7 +3,7 @@
 //! A plugin that Kong bundles is never replaced. A foreign copy of the plugin, or a module that Kong
 //! ships, is replaced only if the request says so.
 
-use kctl_package::{KnownKong, refuse_shadows};
+use kctl_package::{KnownKong, ensure_no_shadows};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
@@ -38,7 +38,7 @@ pub(super) fn ensure_no_foreign_copy(
     };
 
     let has_plugin_server = sources
-        .found(node)
+        .unmanaged_plugins(node)
         .any(|copy| copy.plugin == *plugin && copy.external);
     if has_plugin_server && is_lua {
         let message = format!(
@@ -83,7 +83,7 @@ fn ensure_not_bundled(
 /// return to a release that the cluster does not know.
 fn has_foreign_copy(sources: ViewSources<'_>, node: &NodeId, operation: &Operation) -> bool {
     sources
-        .found(node)
+        .unmanaged_plugins(node)
         .filter(|copy| copy.plugin == operation.plugin)
         .any(|copy| copy.placed.is_none() || copy.digest != Some(operation.release))
 }
@@ -105,7 +105,7 @@ pub(super) fn ensure_no_shadowed_modules(
             kongs.push(kong);
         }
     }
-    refuse_shadows(
+    ensure_no_shadows(
         release.extras.iter().map(|extra| extra.path.as_str()),
         &kongs,
     )

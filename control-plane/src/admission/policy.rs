@@ -62,7 +62,7 @@ pub(super) fn resolve(
         policy.waves
     };
     if !policy.canary.is_empty() {
-        waves = waves::after_canary(policy.canary, waves, node_count)?;
+        waves = waves::prepend_canary(policy.canary, waves, node_count)?;
     }
 
     let parallel = if policy.max_parallel.is_empty() {

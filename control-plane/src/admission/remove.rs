@@ -31,7 +31,7 @@ pub(crate) fn remove(
 
     let target_nodes = request::resolve_target(state, &change.group, &change.target)?;
     let omitted_node = state
-        .staying_in(&change.group)
+        .staying_nodes_of(&change.group)
         .find(|(id, _)| plugin_record.target.includes(id) && !target_nodes.contains(id));
     if let Some((omitted_node, _)) = omitted_node {
         let message = format!(

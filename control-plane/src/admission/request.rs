@@ -104,7 +104,7 @@ pub(crate) fn resolve_target(
         .hint("leave it out, or wait until it is gone: kctl node list"));
     }
     let nodes: Vec<_> = state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .filter(|(id, _)| target.includes(id))
         .map(|(id, _)| id.clone())
         .collect();

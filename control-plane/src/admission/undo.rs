@@ -12,7 +12,7 @@ use kctl_shared::proto::v1;
 
 use super::install::install_revision;
 use super::{Decision, hybrid, purpose, recognize_retry, request};
-use crate::state::history::{Revision, taken_away};
+use crate::state::history::{Revision, last_removal_with_entities};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
@@ -96,8 +96,8 @@ pub(crate) fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Resul
         allow_shadow: true,
         dry_run: request.dry_run,
         method: installed.method.name().into(),
-        place: installed.method.place().into(),
-        make: installed.method.makes(),
+        place: installed.method.directory().into(),
+        make: installed.method.uses_make(),
         adopt: false,
         set_nginx: Some(installed.set_nginx),
         signature: String::new(),
@@ -143,7 +143,7 @@ pub(crate) fn obstacle_to_undo(
         return Ok(None);
     }
 
-    if running.current().is_none() && running.phase == Phase::Progressing {
+    if running.current_step().is_none() && running.phase == Phase::Progressing {
         return Ok(Some(Obstacle::Ending(running.id.clone())));
     }
 
@@ -190,7 +190,7 @@ fn add_attach_step(
     group: &Group,
     operation: &mut Operation,
 ) -> Result<(), Fault> {
-    let Some(removal) = taken_away(group, &operation.plugin) else {
+    let Some(removal) = last_removal_with_entities(group, &operation.plugin) else {
         return Ok(());
     };
     operation.entities.clone_from(&removal.entities);
@@ -202,7 +202,7 @@ fn add_attach_step(
     }
 
     let targets_whole_group = state
-        .staying_in(&operation.group)
+        .staying_nodes_of(&operation.group)
         .all(|(node, _)| operation.target.includes(node));
     if !targets_whole_group {
         let message = format!(

@@ -179,12 +179,18 @@ impl AgentStream {
     }
 
     async fn redirect_to_leader(&self) {
-        let leader = if self.api.publisher.leads() {
+        let leader = if self.api.publisher.is_leader() {
             String::new()
         } else {
             self.api.publisher.leader_url().unwrap_or_default()
         };
-        let members = self.api.consensus.watch_decided().borrow().members.to_vec();
+        let members = self
+            .api
+            .consensus
+            .watch_agent_updates()
+            .borrow()
+            .members
+            .to_vec();
         let _gone = self
             .send(ToAgent::NotLeader(pb::NotLeader { leader, members }))
             .await;
@@ -252,7 +258,7 @@ impl AgentStream {
             epoch,
             term,
             member: consensus.id(),
-            heartbeat_ms: heartbeat_ms(inventory.sessions()),
+            heartbeat_ms: heartbeat_ms(inventory.session_count()),
             lease_ms: LEASE_MS as u32,
             http: if self.is_forwarded {
                 String::new()
@@ -262,7 +268,7 @@ impl AgentStream {
         };
         self.send(ToAgent::Welcome(welcome.clone())).await?;
 
-        let mut decided = consensus.watch_decided();
+        let mut decided = consensus.watch_agent_updates();
         decided.mark_changed();
         let mut last_sent = LastSent::default();
         let mut level = None;
@@ -270,7 +276,7 @@ impl AgentStream {
         loop {
             // An old agent does not report its feature level, which may only become known later.
             if level.is_none() {
-                level = inventory.with(|fleet| fleet.level(&node));
+                level = inventory.with_fleet(|fleet| fleet.level(&node));
                 if level.is_some() {
                     decided.mark_changed();
                 }
@@ -279,7 +285,7 @@ impl AgentStream {
             tokio::select! {
                 () = self.api.shutdown.cancelled() => break,
                 () = agent.handle.replaced.cancelled() => break,
-                () = consensus.deposed() => {
+                () = consensus.wait_until_deposed() => {
                     self.redirect_to_leader().await;
                     break;
                 }
@@ -382,7 +388,7 @@ impl AgentStream {
 
     /// Sends the agent a new heartbeat interval if it changed by a quarter or more.
     async fn adjust_heartbeat(&self, welcome: &mut pb::Welcome) -> Result<(), SessionEnded> {
-        let wanted = heartbeat_ms(self.api.inventory.sessions());
+        let wanted = heartbeat_ms(self.api.inventory.session_count());
         if wanted.abs_diff(welcome.heartbeat_ms) < wanted / 4 {
             return Ok(());
         }
@@ -392,7 +398,7 @@ impl AgentStream {
 
     /// Whether the node has migrations to finish, and may do so now.
     fn can_finish_migrations(&self, agent: &ConnectedAgent) -> bool {
-        let has_unfinished_migrations = self.api.inventory.with(|fleet| {
+        let has_unfinished_migrations = self.api.inventory.with_fleet(|fleet| {
             fleet.status(&agent.handle.node).is_some_and(|status| {
                 status
                     .conditions
@@ -420,9 +426,9 @@ impl AgentStream {
         let now = Timestamp::now();
         match *body {
             FromAgent::Heartbeat(heartbeat) => {
-                self.api.inventory.heard(&agent.handle, now);
+                self.api.inventory.record_heartbeat(&agent.handle, now);
                 if let Some(certificate) = heartbeat.certificate {
-                    let report = CertificateReport::read(
+                    let report = CertificateReport::from_fields(
                         certificate.valid_from_ms,
                         certificate.valid_until_ms,
                         certificate.renewal_failure,
@@ -430,7 +436,7 @@ impl AgentStream {
                     self.api.inventory.report_certificate(&agent.handle, report);
                 }
                 if let Some(pb::KongRocks { versions, modules }) = heartbeat.kong_rocks {
-                    let shipped = kctl_shared::spec::Shipped {
+                    let shipped = kctl_shared::spec::KongLibraries {
                         rocks: versions.into_iter().collect(),
                         modules: modules.into_iter().collect(),
                     };

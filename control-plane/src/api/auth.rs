@@ -3,7 +3,7 @@
 //! It manages the tokens of people, scripts and joining machines, issues certificates to agents and
 //! members, rotates the certificate authority, and turns on encryption in a running cluster.
 
-use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
+use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token, fingerprint};
 use kctl_shared::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -140,8 +140,12 @@ impl Api {
         request: &[u8],
         hosts: &[String],
     ) -> Result<v1::Certificate, Fault> {
-        let chain = self.authority()?.issue(holder, request, hosts, LIFETIME)?;
-        let trusted = self.consensus.with_state(|state| state.access.trusted());
+        let chain = self
+            .authority()?
+            .issue(holder, request, hosts, CERTIFICATE_LIFETIME)?;
+        let trusted = self
+            .consensus
+            .with_state(|state| state.access.trusted_authorities());
         Ok(v1::Certificate { chain, trusted })
     }
 }
@@ -214,7 +218,7 @@ impl AuthService for Api {
     /// Exchanges a one-time token for a lasting one. Any other caller gets an empty response.
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.confirm_leadership().await?;
-        let Privilege::Person { token: (id, _), .. } = caller()?.right else {
+        let Privilege::Person { token: (id, _), .. } = caller()?.privilege else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self
@@ -244,7 +248,7 @@ impl AuthService for Api {
         _: Request<v1::LogoutRequest>,
     ) -> Result<Response<v1::LogoutResponse>, Status> {
         self.confirm_leadership().await?;
-        if let Privilege::Person { token: (id, _), .. } = caller()?.right {
+        if let Privilege::Person { token: (id, _), .. } = caller()?.privilege {
             self.change_access(AccessChange::RevokeToken { id }, "")
                 .await?;
         }
@@ -255,9 +259,9 @@ impl AuthService for Api {
         &self,
         _: Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::CallerView>, Status> {
-        let Caller { name, right } = caller()?;
-        let view = match right {
-            Privilege::All | Privilege::Open => v1::CallerView {
+        let Caller { name, privilege } = caller()?;
+        let view = match privilege {
+            Privilege::All | Privilege::Anonymous => v1::CallerView {
                 name: "anonymous".into(),
                 role: Role::Admin.into(),
                 ..v1::CallerView::default()
@@ -283,7 +287,9 @@ impl AuthService for Api {
                 }),
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
-                    None => self.consensus.with_state(|state| state.access.trusted()),
+                    None => self
+                        .consensus
+                        .with_state(|state| state.access.trusted_authorities()),
                 },
             },
         };
@@ -423,7 +429,7 @@ impl AuthService for Api {
         let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            None if caller.right == Privilege::All => NodeId::parse(&request.node)?,
+            None if caller.privilege == Privilege::All => NodeId::parse(&request.node)?,
             None => {
                 return Err(
                     Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here").into(),
@@ -463,7 +469,9 @@ impl AuthService for Api {
             self.change_access(AccessChange::AddAuthority { authority }, &request.reason)
                 .await?;
         }
-        let trusted = self.consensus.with_state(|state| state.access.trusted());
+        let trusted = self
+            .consensus
+            .with_state(|state| state.access.trusted_authorities());
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
@@ -492,7 +500,9 @@ impl AuthService for Api {
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
-        let trusted = self.consensus.with_state(|state| state.access.trusted());
+        let trusted = self
+            .consensus
+            .with_state(|state| state.access.trusted_authorities());
         Ok(Response::new(v1::EncryptResponse {
             token,
             trusted,

@@ -13,7 +13,7 @@ use super::plugin::{planned_response, started_response};
 use super::{Api, request};
 use crate::admission::{self, Decision};
 use crate::state::Command;
-use crate::state::batch::{MAX_BATCH, all_or_none, reused};
+use crate::state::batch::{MAX_BATCH, batch_id_reused, combine_rejections};
 
 /// The result of one part, from which its response is built.
 struct AdmittedPart {
@@ -63,7 +63,7 @@ fn decide_parts<R>(
         }
         seen.push(name);
     }
-    all_or_none(&rejections)?;
+    combine_rejections(&rejections)?;
     Ok(decisions)
 }
 
@@ -162,7 +162,7 @@ impl Api {
 
         // A true retry has no new parts, because all parts of a batch start together.
         if is_retry && !operations.is_empty() {
-            return Err(reused(&batch));
+            return Err(batch_id_reused(&batch));
         }
 
         let planned = operations.clone();

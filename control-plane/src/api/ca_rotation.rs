@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_net::tls::{Authority, Keys, Material, fingerprint};
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -19,7 +19,7 @@ use kctl_shared::time::Timestamp;
 
 use super::Api;
 use crate::access::CertificateNames;
-use crate::access::identity::CHECK;
+use crate::access::identity::RENEWAL_CHECK_INTERVAL;
 use crate::raft::PEER_TIMEOUTS;
 
 /// How long members and connected agents need to follow a new authority.
@@ -37,13 +37,13 @@ impl Api {
             return Authority::new(Some(current));
         }
         self.levels.require(Level::THREE).await?;
-        let next = Authority::given(&request.certificate, request.key.clone())?;
+        let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
         let members = self.consensus.members();
         let answering_members = self.artifacts.holdings().await;
         for (id, member) in &members {
-            CertificateNames::at(&member.address)?.certify(*id, &next)?;
+            CertificateNames::from_address(&member.address)?.certify(*id, &next)?;
             if request.force && !answering_members.contains_key(id) {
                 return Err(Fault::new(
                     Code::AUTHORITY_IN_USE,
@@ -73,7 +73,7 @@ impl Api {
         }
         let message = format!(
             "encryption needs feature level 2, but the agents of {} have level 1",
-            names(&old_agents)
+            join_names(&old_agents)
         );
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
     }
@@ -110,7 +110,7 @@ impl Api {
         let members = join_all(members).await.into_iter().flatten();
 
         let inventory = &self.inventory;
-        let certified = inventory.certified();
+        let certified = inventory.authorities_by_node();
         let mut nodes: Vec<NodeId> = self
             .consensus
             .with_state(|state| state.nodes.keys().cloned().collect());
@@ -130,7 +130,7 @@ impl Api {
             Some(Timestamp::now().since(state.access.authorities.last()?.since))
         });
         tokio::time::sleep(
-            (CHECK + POLL_INTERVAL)
+            (RENEWAL_CHECK_INTERVAL + POLL_INTERVAL)
                 .saturating_sub(Duration::from_millis(authority_age_ms.unwrap_or_default())),
         )
         .await;
@@ -143,7 +143,7 @@ impl Api {
             if started_at.elapsed() > RENEWAL_TIMEOUT {
                 let message = format!(
                     "no certificate of the newest authority was seen from {}",
-                    names(&behind)
+                    join_names(&behind)
                 );
                 return Err(Fault::new(Code::AUTHORITY_IN_USE, message).hint(
                     "start them; or remove such members, and lock such nodes out with --force",

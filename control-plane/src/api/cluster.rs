@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, cluster_service_server::ClusterService};
 use tokio_stream::wrappers::WatchStream;
@@ -38,7 +38,7 @@ impl ClusterService for Api {
             member.feature_level = seen_by_leader.feature_level;
             member.version.clone_from(&seen_by_leader.version);
         }
-        if !self.publisher.leads() {
+        if !self.publisher.is_leader() {
             view.conditions = leader_view.conditions;
             view.expiries = leader_view.expiries;
         }
@@ -59,7 +59,7 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<Self::WatchStatusStream>, Status> {
-        if !self.publisher.leads() {
+        if !self.publisher.is_leader() {
             return Err(self.not_leader().into());
         }
         let consensus = self.consensus.clone();
@@ -68,7 +68,7 @@ impl ClusterService for Api {
         let leadership_ended = async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = consensus.deposed() => {}
+                () = consensus.wait_until_deposed() => {}
             }
         };
         let views = WatchStream::new(self.views.clone())
@@ -92,7 +92,7 @@ impl ClusterService for Api {
             feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
-        let waiting = consensus.is_waiting();
+        let waiting = consensus.is_waiting_to_join();
         let epoch = consensus.epoch();
         let sealing_keys = self.vault.own_ids();
         Ok(Response::new(v1::IdentifyResponse {
@@ -153,7 +153,7 @@ impl ClusterService for Api {
         let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
         let pieces = parts.flat_map(|part| {
             let pieces: Vec<_> = match part {
-                Ok(part) => pieces(&part)
+                Ok(part) => chunks(&part)
                     .map(|data| {
                         Ok(v1::Chunk {
                             data: data.to_vec(),

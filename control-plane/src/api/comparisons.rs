@@ -20,9 +20,9 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
 use kctl_net::network::MAX_MESSAGE;
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
-use kctl_shared::configs::is_about_file;
+use kctl_shared::configs::is_declarative_file_error;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -35,8 +35,8 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
 use super::Api;
-use super::entities::{Chunks, bad_message, chunks};
-use crate::access::{caller, may_use, speaks_for};
+use super::entities::{Chunks, bad_message, stream_chunks};
+use crate::access::{caller, ensure_group_allowed, ensure_own_node};
 use crate::inventory::AgentRequest;
 use crate::state::ClusterState;
 
@@ -134,9 +134,9 @@ impl Api {
     ) -> Result<Answer, Fault> {
         let now = Timestamp::now();
         let mut candidates: Vec<NodeId> = self.publisher.view(|sources| {
-            let nodes = sources.state.staying_in(group).map(|(node, _)| node);
+            let nodes = sources.state.staying_nodes_of(group).map(|(node, _)| node);
             nodes
-                .filter(|node| sources.fleet.configures(node, now))
+                .filter(|node| sources.fleet.can_write_configs(node, now))
                 .cloned()
                 .collect()
         });
@@ -152,8 +152,9 @@ impl Api {
             );
             last_error = Fault::new(Code::FEATURE_LEVEL, message)
                 .hint(format!("upgrade an agent of group {group}"));
-            self.inventory
-                .with(|fleet| candidates.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+            self.inventory.with_fleet(|fleet| {
+                candidates.retain(|node| fleet.level(node) >= Some(Level::THREE))
+            });
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
@@ -170,7 +171,7 @@ impl Api {
                     }
                     return Ok(answer);
                 }
-                Err(fault) if is_about_file(&fault.code) => return Err(fault),
+                Err(fault) if is_declarative_file_error(&fault.code) => return Err(fault),
                 Err(fault) => last_error = fault,
             }
         }
@@ -192,7 +193,7 @@ impl Api {
         while let Some((other, node)) = answers.next().await {
             let problems = match other {
                 Ok(other) => other.comparison.problems,
-                Err(fault) if is_about_file(&fault.code) => return Err(fault),
+                Err(fault) if is_declarative_file_error(&fault.code) => return Err(fault),
                 Err(_) => continue,
             };
             for mut problem in problems
@@ -225,7 +226,7 @@ impl Api {
     /// Serves `FetchConfigs`: the set to apply if the agent names a grant, otherwise its question.
     pub(super) async fn stream_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
         self.confirm_leadership().await?;
-        speaks_for(&caller()?, &work.node)?;
+        ensure_own_node(&caller()?, &work.node)?;
         let bytes = match work.grant {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
@@ -242,7 +243,7 @@ impl Api {
                     Some(_) if work.confirm => Some(Bytes::new()),
                     Some((group, set)) => Some(
                         self.vault
-                            .open(&sealing_context(&group), &set)
+                            .load_and_unseal(&sealing_context(&group), &set)
                             .await?
                             .into(),
                     ),
@@ -258,7 +259,7 @@ impl Api {
             return Err(Fault::new(Code::STALE_GRANT, message));
         };
 
-        Ok(chunks(pieces(&bytes)))
+        Ok(stream_chunks(chunks(&bytes)))
     }
 
     /// Serves `AnswerConfigs`, and passes the answer to the handler that waits for it.
@@ -274,7 +275,7 @@ impl Api {
                 ));
             }
         };
-        speaks_for(&caller()?, &header.node)?;
+        ensure_own_node(&caller()?, &header.node)?;
 
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
@@ -303,11 +304,14 @@ impl Api {
         group: &GroupName,
         set: Option<Digest>,
     ) -> Result<ConfigSet, Fault> {
-        may_use(group)?;
+        ensure_group_allowed(group)?;
         let Some(set) = set else {
             return Ok(ConfigSet::default());
         };
-        let bytes = self.vault.open(&sealing_context(group), &set).await?;
+        let bytes = self
+            .vault
+            .load_and_unseal(&sealing_context(group), &set)
+            .await?;
         serde_json::from_slice(&bytes).map_err(internal)
     }
 }

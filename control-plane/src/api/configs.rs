@@ -20,9 +20,9 @@ use kctl_shared::proto::v1::{self, config_service_server::ConfigService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::{may_use, require};
+use crate::access::{ensure_group_allowed, ensure_role};
 use crate::plugin_config;
-use crate::rollout::configs::{report, waiting};
+use crate::rollout::configs::{applier_report, explain_wait};
 use crate::state::access::Role;
 use crate::state::configs::ConfigRevision;
 use crate::state::operation::{RequestKey, TrafficCheck};
@@ -78,7 +78,7 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ListConfigsResponse>, Status> {
         let request = self.accept_as_leader(request).await?;
         if request.with_secrets {
-            require(Role::Operator, "showing secret values")?;
+            ensure_role(Role::Operator, "showing secret values")?;
         }
         let scope = request.request.map(|scope| Scope {
             service: non_empty(scope.service),
@@ -142,7 +142,7 @@ fn history_view(
 
     let mut revisions: Vec<_> = configs.revisions.iter().map(revision_view).collect();
     if let Some(newest) = revisions.last_mut() {
-        let reason = waiting(state, fleet, now, group, configs);
+        let reason = explain_wait(state, fleet, now, group, configs);
         newest.waiting = reason.as_ref().map(crate::views::waiting_on);
         newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
@@ -152,7 +152,7 @@ fn history_view(
         .newest()
         .is_some_and(|revision| revision.applied.is_some());
     let drift = if is_applied {
-        report(state, fleet, configs)
+        applier_report(state, fleet, configs)
     } else {
         None
     };
@@ -173,7 +173,7 @@ fn non_empty(text: String) -> Option<String> {
 /// The group that a request names, if the caller may see its configurations.
 fn parse_allowed_group(name: &str) -> Result<GroupName, Fault> {
     let group = request::parse_group(name)?;
-    may_use(&group)?;
+    ensure_group_allowed(&group)?;
     Ok(group)
 }
 
@@ -182,7 +182,7 @@ fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault
         entries: request
             .configs
             .iter()
-            .map(plugin_config::entry)
+            .map(plugin_config::parse_entry)
             .collect::<Result<_, _>>()?,
         delete: request.delete.iter().cloned().collect(),
         prune: request

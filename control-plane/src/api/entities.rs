@@ -9,7 +9,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
@@ -20,12 +20,14 @@ use kctl_shared::spec::Grant;
 use tonic::{Response, Status, Streaming};
 
 use super::Api;
-use crate::access::{caller, speaks_for};
+use crate::access::{caller, ensure_own_node};
 use crate::state::operation::{EntityWork, Operation};
 
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
 
-pub(super) fn chunks(pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>) -> Chunks {
+pub(super) fn stream_chunks(
+    pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>,
+) -> Chunks {
     tokio_stream::iter(pieces)
         .map(|data| {
             Ok(pb::EntityChunk {
@@ -53,7 +55,7 @@ impl Api {
         wanted: EntityWork,
     ) -> Result<Operation, Fault> {
         let work = work.unwrap_or_default();
-        speaks_for(&caller()?, &work.node)?;
+        ensure_own_node(&caller()?, &work.node)?;
         let grant = work.grant.map_or_else(Grant::default, |grant| Grant {
             index: grant.index,
             offset: grant.offset,
@@ -110,7 +112,7 @@ impl Api {
         decode(&bytes)?;
         let digest = self
             .vault
-            .keep(&sealing_context(&operation), &bytes)
+            .seal_and_store(&sealing_context(&operation), &bytes)
             .await?;
         Ok(Response::new(pb::SaveEntitiesResponse {
             digest: digest.to_string(),
@@ -121,14 +123,17 @@ impl Api {
         self.confirm_leadership().await?;
         let operation = self.authorize_entity_work(Some(work), EntityWork::Attach)?;
         let bytes = self.load_saved_entities(&operation).await?;
-        Ok(chunks(pieces(&bytes)))
+        Ok(stream_chunks(chunks(&bytes)))
     }
 
     /// All entities that the operation recorded, each in its last saved version.
     async fn load_saved_entities(&self, operation: &Operation) -> Result<Bytes, Fault> {
         let mut by_id = std::collections::BTreeMap::new();
         for digest in &operation.saved {
-            let plaintext = self.vault.open(&sealing_context(operation), digest).await?;
+            let plaintext = self
+                .vault
+                .load_and_unseal(&sealing_context(operation), digest)
+                .await?;
             let recorded = decode(&plaintext)?
                 .into_iter()
                 .filter(|entity| operation.entities.contains_key(&entity.id));

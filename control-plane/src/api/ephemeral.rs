@@ -20,7 +20,7 @@ use kctl_shared::version::kong_numbers;
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{Privilege, caller, speaks_for, wait_for_token};
+use crate::access::{Privilege, caller, ensure_own_node, wait_for_token};
 use crate::desired::boot_spec;
 use crate::rollout::failed_starts::FailedStart;
 use crate::state::access::check_agent;
@@ -75,7 +75,7 @@ fn ensure_may_boot(
         .gone
         .get(node)
         .is_some_and(|gone| gone.nonce == agent.start.nonce);
-    match &caller.right {
+    match &caller.privilege {
         Privilege::All => Ok(()),
         Privilege::Machine(certificate) if caller.node() == Some(node) && !was_decommissioned => {
             check_agent(state, &certificate.holder, &agent.group, &agent.start.nonce)
@@ -94,7 +94,7 @@ fn ensure_may_boot(
             state
                 .access
                 .find(&token.id(), &token.hash(), Timestamp::now())?
-                .admits_to(&agent.group)
+                .ensure_admits_to(&agent.group)
         }
     }
 }
@@ -105,7 +105,7 @@ impl Api {
         request: pb::GoodbyeRequest,
     ) -> Result<pb::GoodbyeResponse, Fault> {
         self.confirm_leadership().await?;
-        speaks_for(&caller()?, &request.node)?;
+        ensure_own_node(&caller()?, &request.node)?;
         let node = NodeId::parse(&request.node)?;
 
         let start = AgentStart {
@@ -204,7 +204,7 @@ impl Api {
 
         // A node that has its certificate boots without a leader, whatever has become of its token.
         let caller = caller()?;
-        let needs_token = caller.right != Privilege::All && caller.node() != Some(&node);
+        let needs_token = caller.privilege != Privilege::All && caller.node() != Some(&node);
         if needs_token && let Ok(token) = request.token.parse() {
             wait_for_token(&self.consensus, &token).await?;
         }

@@ -93,7 +93,7 @@ impl Api {
     ) -> Result<Response<v1::OperationView>, Status> {
         self.confirm_leadership().await?;
         let batch: Vec<String> = self.consensus.with_state(|state| {
-            batch::members(state, &request.id)
+            batch::operations_of(state, &request.id)
                 .map(|operation| operation.id.to_string())
                 .collect()
         });

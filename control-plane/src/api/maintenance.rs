@@ -11,11 +11,11 @@ use kctl_shared::signature;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::require;
-use crate::rollout::fleet::{RejectReason, stranger};
+use crate::access::ensure_role;
+use crate::rollout::fleet::{RejectReason, find_reject_reason};
 use crate::state::Command;
 use crate::state::access::Role;
-use crate::state::maintenance::{GroupChange, NodeChange, unknown};
+use crate::state::maintenance::{GroupChange, NodeChange, unknown_node};
 use crate::state::rejections::unknown_group;
 use crate::state::window::Window;
 use crate::views::ViewSources;
@@ -39,11 +39,11 @@ impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
     pub(super) fn reject_reason(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(node);
-        let heard = self.inventory.followed(node);
+        let heard = self.inventory.observed_generation(node);
         let nonce = &hello.install_nonce;
         let boot = hello.boot_counter;
         self.consensus.with_state(|state| {
-            stranger(state, node, nonce, boot, hello.generation, heard, connected)
+            find_reject_reason(state, node, nonce, boot, hello.generation, heard, connected)
         })
     }
 
@@ -60,7 +60,7 @@ impl Api {
             .collect::<Result<_, _>>()?;
         self.consensus.with_state(|state| {
             match nodes.iter().find(|name| !state.nodes.contains_key(*name)) {
-                Some(node) => Err(unknown(node)),
+                Some(node) => Err(unknown_node(node)),
                 None => Ok(nodes.clone()),
             }
         })
@@ -165,18 +165,21 @@ fn is_field_path(path: &str) -> bool {
 }
 
 fn parse_signers(request: &v1::SetGroupRequest) -> Result<Option<GroupChange>, Fault> {
-    if request.signers.len() > signature::MOST {
-        let message = format!("a group has at most {} keys", signature::MOST);
+    if request.signers.len() > signature::MAX_KEYS_OR_SIGNATURES {
+        let message = format!(
+            "a group has at most {} keys",
+            signature::MAX_KEYS_OR_SIGNATURES
+        );
         return Err(invalid_setting(message));
     }
     if !request.no_signers && request.signers.is_empty() {
         return Ok(None);
     }
-    require(Role::Admin, "changing who may sign plugins")?;
+    ensure_role(Role::Admin, "changing who may sign plugins")?;
     let keys = request
         .signers
         .iter()
-        .map(|key| signature::public_key(key))
+        .map(|key| signature::parse_public_key(key))
         .collect::<Result<_, _>>()?;
     Ok(Some(GroupChange::Signers(keys)))
 }

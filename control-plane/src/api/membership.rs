@@ -50,7 +50,7 @@ impl Api {
 
     /// Rejects a new member that could not follow the log.
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
-        let level = match Level::reported(member.feature_level) {
+        let level = match Level::from_wire(member.feature_level) {
             Some(level) => level,
             None => levels::probe(&self.publisher.dialer, url)
                 .await
@@ -73,7 +73,7 @@ impl Api {
         let member = identity.member.unwrap_or_default();
         self.check_level(&member, &request.address).await?;
         // Older members do not say which keys they have.
-        if Level::reported(member.feature_level).is_some() {
+        if Level::from_wire(member.feature_level).is_some() {
             self.vault.check_joiner(member.id, &identity.sealing_keys)?;
         }
 
@@ -187,7 +187,7 @@ impl Api {
 
         let mut leadership = consensus.watch_leadership();
         if to != consensus.id() {
-            consensus.hand_over(to).await?;
+            consensus.transfer_leadership(to).await?;
         }
         let takeover = tokio::time::timeout(
             TRANSFER_TIMEOUT,

@@ -15,10 +15,10 @@ use tonic::{Request, Response, Status};
 
 use super::maintenance::unknown_hold;
 use super::{Api, request};
-use crate::access::{caller, speaks_for};
+use crate::access::{caller, ensure_own_node};
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
-use crate::state::maintenance::{NodeChange, unknown};
+use crate::state::maintenance::{NodeChange, unknown_node};
 
 /// Time limit for an agent to pack and send a plugin.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ impl Api {
             )
             .hint("kctl node approve NODE, or --all-nodes"));
         }
-        let refused = self.inventory.with(|fleet| fleet.refused.clone());
+        let refused = self.inventory.with_fleet(|fleet| fleet.refused.clone());
         if request.all_nodes {
             return Ok(refused
                 .into_iter()
@@ -71,7 +71,7 @@ impl Api {
         let group = self
             .consensus
             .with_state(|state| state.nodes.get(&node).map(|node| node.group.clone()));
-        let group = group.ok_or_else(|| unknown(&node))?;
+        let group = group.ok_or_else(|| unknown_node(&node))?;
         let group_nodes: Vec<NodeId> = self
             .consensus
             .with_state(|state| state.nodes_of(&group).map(|(id, _)| id.clone()).collect());
@@ -152,9 +152,9 @@ impl Api {
             place: copy
                 .placed
                 .as_ref()
-                .map(|method| method.place().to_owned())
+                .map(|method| method.directory().to_owned())
                 .unwrap_or_default(),
-            make: copy.placed.as_ref().is_some_and(Method::makes),
+            make: copy.placed.as_ref().is_some_and(Method::uses_make),
             set_nginx: copy.set_nginx,
             nodes: digests_by_node
                 .into_iter()
@@ -165,7 +165,7 @@ impl Api {
 
     /// The copy of the plugin that the node's agent found and this cluster did not install.
     fn find_unmanaged_copy(&self, node: &NodeId, plugin: &PluginName) -> Option<FoundPlugin> {
-        self.inventory.with(|fleet| {
+        self.inventory.with_fleet(|fleet| {
             let copies = &fleet.status(node)?.found;
             copies.iter().find(|copy| copy.plugin == *plugin).cloned()
         })
@@ -213,12 +213,12 @@ impl NodeService for Api {
     ) -> Result<Response<v1::NodeView>, Status> {
         let v1::GetNodeRequest { id, with_modules } = self.accept_as_leader(request).await?;
         let id = request::parse_node(&id)?;
-        speaks_for(&caller()?, id.as_str())?;
+        ensure_own_node(&caller()?, id.as_str())?;
         if !self
             .consensus
             .with_state(|state| state.nodes.contains_key(&id))
         {
-            return Err(unknown(&id).into());
+            return Err(unknown_node(&id).into());
         }
 
         Ok(Response::new(
@@ -241,12 +241,12 @@ impl NodeService for Api {
         for (node, agent) in rejected_agents {
             let connected = self.inventory.is_connected(&node);
             let command = self.consensus.with_state(|state| {
-                agent.admission(state, node.clone(), connected, reason.clone())
+                agent.into_approval(state, node.clone(), connected, reason.clone())
             })?;
             self.propose_or_dry_run(vec![command], request.dry_run, |_| ())
                 .await?;
             if !request.dry_run {
-                self.inventory.admit(&node);
+                self.inventory.clear_rejection(&node);
             }
         }
         Ok(Response::new(v1::ApproveResponse { nodes }))

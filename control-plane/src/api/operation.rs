@@ -141,7 +141,7 @@ impl OperationService for Api {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let has_lost_leadership = tokio::select! {
                     () = api.shutdown.cancelled() => true,
-                    () = api.consensus.deposed() => true,
+                    () = api.consensus.wait_until_deposed() => true,
                     _ = applied.changed() => false,
                     _ = inventory.changed() => false,
                     _ = report.changed() => false,

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{Api, request};
 use crate::admission::{self, Decision, hybrid};
 use crate::state::command::{Command, Event};
-use crate::state::is_signed;
+use crate::state::ensure_signed;
 use crate::state::operation::Operation;
 use crate::state::rejections::not_installed;
 use crate::views::ViewSources;
@@ -48,7 +48,7 @@ impl Api {
         } = &*operation;
         let is_uploaded = self.publisher.view(|sources| {
             sources.state.releases.contains_key(release)
-                && is_signed(sources.state, group, plugin, release, "").is_ok()
+                && ensure_signed(sources.state, group, plugin, release, "").is_ok()
         });
         if is_uploaded {
             let command = Command::StartOperation {
@@ -116,7 +116,7 @@ impl PluginService for Api {
         let warning = match &decision {
             Decision::Start(plan) if !request.architectures.is_empty() => self
                 .publisher
-                .view(|sources| sources.skipping_nodes(plan, Runtime::Go)),
+                .view(|sources| sources.warn_of_skipped_plugin(plan, Runtime::Go)),
             _ => None,
         };
 

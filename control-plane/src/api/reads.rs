@@ -34,12 +34,12 @@ impl MemberReads for Api {
         let consensus = &self.consensus;
         Gauges {
             term: consensus.term(),
-            leads: self.publisher.leads(),
+            is_leader: self.publisher.is_leader(),
             applied_index: consensus.applied_index(),
         }
     }
 
-    fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
+    fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
         self.publisher.view(|sources| {
             let newest = sources
                 .state
@@ -56,7 +56,7 @@ impl MemberReads for Api {
         })
     }
 
-    fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
+    fn operation_outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView> {
         let node = node.and_then(|id| NodeId::parse(id).ok());
         self.publisher.view(|sources| {
             let wanted = sources.newest_operations().filter(|operation| match &node {

@@ -82,7 +82,7 @@ fn choose_nodes(sources: ViewSources<'_>, operation: &Operation, now: Timestamp)
         .state
         .nodes_of(group)
         .map(|(node, _)| node)
-        .filter(|node| sources.fleet.can_apply(node, now))
+        .filter(|node| sources.fleet.can_use_admin_api(node, now))
         .collect();
     // Configurations can differ, so the nodes that are known to use the plugin come first.
     nodes.sort_by_key(|node| {
@@ -137,7 +137,7 @@ impl Api {
                 preview.asked = names.join(", ");
                 let in_files = self
                     .consensus
-                    .with_state(|state| state.configures_files(&operation.group));
+                    .with_state(|state| state.has_configs_in_files(&operation.group));
                 preview.references = answers.iter().map(|(_, references)| references.total).sum();
                 let entities = answers.into_iter().flat_map(|(node, references)| {
                     let declared_in = references.declared_in;

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
 use kctl_shared::suggestion::SuggestedCommand;
 
 use super::Api;
-use crate::admission::hybrid::{ConfigOwner, others};
+use crate::admission::hybrid::{ConfigOwner, peer_groups_with_role};
 use crate::state::model::{ClusterState, Node};
 use crate::state::operation::{Operation, OperationKind};
 use crate::views::ViewSources;
@@ -56,7 +56,7 @@ fn data_plane_note(sources: &ViewSources<'_>, operation: &Operation) -> Option<S
         release,
         ..
     } = operation;
-    let data_plane_groups = others(sources, group, &KongRole::DataPlane);
+    let data_plane_groups = peer_groups_with_role(sources, group, &KongRole::DataPlane);
     let peer = data_plane_groups.iter().find(|peer| {
         let record = sources.state.plugin(peer, plugin);
         record.and_then(|record| record.release) != Some(*release)
@@ -76,7 +76,7 @@ fn shared_database_note(state: &ClusterState, operation: &Operation) -> Option<S
         target,
         ..
     } = operation;
-    let staying_nodes = state.nodes.iter().filter(|(_, node)| node.stays());
+    let staying_nodes = state.nodes.iter().filter(|(_, node)| node.is_staying());
     let databases: BTreeSet<&str> = staying_nodes
         .clone()
         .filter(|(id, node)| &node.group == group && target.includes(id))
@@ -95,7 +95,7 @@ fn shared_database_note(state: &ClusterState, operation: &Operation) -> Option<S
     Some(format!(
         "Do not configure the plugin yet: {} {} the same database without it, and Kong would \
          not start again there. First run: {}.",
-        names(&nodes_without_plugin),
+        join_names(&nodes_without_plugin),
         plural::verb(nodes_without_plugin.len(), "use"),
         SuggestedCommand::new("plugin enable")
             .arg(plugin)
@@ -120,7 +120,7 @@ fn declarative_config_note(state: &ClusterState, operation: &Operation) -> Optio
     let has_dbless_node = state
         .nodes_of(group)
         .any(|(_, node)| node.facts.has_admin_api && node.facts.datastore.is_empty());
-    if !undoes_removal || !has_dbless_node || state.configures_files(group) {
+    if !undoes_removal || !has_dbless_node || state.has_configs_in_files(group) {
         return None;
     }
     Some(format!(

@@ -33,7 +33,7 @@ impl Api {
         };
         let mut tables = Vec::new();
         for (_, content) in package
-            .placed()
+            .installed_files()
             .filter(|(path, _)| path.contains("/migrations/"))
         {
             for name in parse_created_tables(&String::from_utf8_lossy(content)) {

@@ -104,7 +104,7 @@ impl Api {
         // An agent may upload only a plugin that `kctl node adopt` has asked it for.
         let digest = release.digest;
         if let Some(node) = caller()?.node().cloned()
-            && !self.inventory.collects(&node, &digest)
+            && !self.inventory.is_upload_expected(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
             return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt"));
@@ -175,7 +175,7 @@ pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<R
             .iter()
             .map(|file| file.entry.clone())
             .collect(),
-        nginx: package.nginx()?,
+        nginx: package.nginx_settings()?,
         signatures: signature.into_iter().collect(),
         origin: header
             .origin

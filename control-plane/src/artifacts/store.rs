@@ -17,7 +17,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::saved_entities::MAX_BODIES;
+use kctl_shared::saved_entities::MAX_ENCODED_BYTES;
 
 use super::Artifacts;
 use super::sealed;
@@ -27,7 +27,7 @@ const RELEASE_EXTENSION: &str = "tar";
 const SEALED_EXTENSION: &str = "sealed";
 const EXTENSIONS: [&str; 2] = [RELEASE_EXTENSION, SEALED_EXTENSION];
 /// Limits the size of sealed entities, because they are checked in memory.
-const MAX_SEALED_BYTES: u64 = 2 * MAX_BODIES as u64;
+const MAX_SEALED_BYTES: u64 = 2 * MAX_ENCODED_BYTES as u64;
 
 fn name_with_extension(digest: &Digest, extension: &str) -> String {
     format!("{}.{extension}", digest.hex())
@@ -115,7 +115,7 @@ impl FileStore {
             }
             result => result?,
         };
-        Blob::of(file)
+        Blob::from_file(file)
     }
 
     fn delete_unreferenced_sealed(
@@ -143,8 +143,7 @@ impl FileStore {
 ///
 /// # Errors
 /// `DIGEST_MISMATCH`, and those of an invalid package.
-// RENAME: verify_digest
-pub(crate) fn check(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
+pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if is_sealed(blob) {
         let matches_digest = blob.size() <= MAX_SEALED_BYTES
             && Digest::of(&blob.to_bytes().map_err(|e| store_error(&e))?) == *digest;
@@ -182,7 +181,7 @@ impl Artifacts {
     /// `DIGEST_MISMATCH` and the package's codes, `ARTIFACT_STORE`.
     pub async fn put(&self, &digest: &Digest, blob: Blob) -> Result<(), Fault> {
         self.run_blocking(move |store| {
-            check(&digest, &blob)?;
+            verify_digest(&digest, &blob)?;
             store.write(&digest, &blob).map_err(|e| store_error(&e))
         })
         .await

@@ -18,7 +18,7 @@ use super::{
     ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,
     Part, STATE_ENTRY,
 };
-use crate::artifacts::{check, file_name};
+use crate::artifacts::{file_name, verify_digest};
 use crate::state::ClusterState;
 
 /// Same limit as for a snapshot between members.
@@ -253,7 +253,7 @@ fn check_format(path: &Path, marker: &[u8]) -> Result<(), Fault> {
 fn verify_artifact(path: &Path, name: &str, blob: &Blob) -> Result<Digest, Fault> {
     let digest = parse_artifact_name(name, blob)
         .ok_or_else(|| damaged(path, "it has a part of an unknown kind"))?;
-    check(&digest, blob).map_err(|_| {
+    verify_digest(&digest, blob).map_err(|_| {
         damaged(
             path,
             format!("the artifact {digest} does not match its digest"),

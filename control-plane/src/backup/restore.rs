@@ -22,7 +22,7 @@ use super::read::read;
 use crate::artifacts::file_name;
 use crate::raft::seed;
 use crate::state::members::MemberAddress;
-use crate::state::{LogStamp, restored};
+use crate::state::{LogStamp, restore_from_backup};
 
 /// Distance between the backup's last index and the start of the new log: more than the former cluster can have written
 /// since the backup.
@@ -100,7 +100,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         offset: 0,
         proposed_at: state.clock,
     };
-    let aborted = restored(
+    let aborted = restore_from_backup(
         &mut state,
         at,
         epoch,

@@ -127,7 +127,7 @@ pub fn stream(
         let (mut writer, first) = Writer::begin(&snapshot, Timestamp::now())?;
         yield Bytes::from(first);
         for digest in snapshot.state.artifacts() {
-            artifacts.ensure(&digest).await?;
+            artifacts.fetch_if_missing(&digest).await?;
             let blob = artifacts.get(&digest).await?;
             for await piece in writer.stream_artifact(digest, blob) {
                 yield piece?;

@@ -159,7 +159,7 @@ async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> 
     let ended = shared
         .state
         .reads
-        .ended(MAX_ENDED_OPERATIONS, query.group.as_deref());
+        .ended_operations(MAX_ENDED_OPERATIONS, query.group.as_deref());
     operations.retain(|running| {
         query.includes(&running.group) && ended.iter().all(|o| o.id != running.id)
     });

@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use kctl_net::network::MAX_MESSAGE;
-use kctl_shared::audit::CLIENT;
+use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use prost_reflect::DynamicMessage;
@@ -93,7 +93,11 @@ struct Credentials {
 
 impl Credentials {
     fn from_request(request: &Request) -> Self {
-        let names = [header::AUTHORIZATION, HeaderName::from_static(CLIENT)].into_iter();
+        let names = [
+            header::AUTHORIZATION,
+            HeaderName::from_static(CLIENT_METADATA_KEY),
+        ]
+        .into_iter();
         let headers =
             names.filter_map(|name| Some((name.clone(), request.headers().get(name)?.clone())));
         Self {
@@ -120,7 +124,7 @@ async fn admit(
             None,
         )
         .await?;
-    let limit = if caller.right == Privilege::Open {
+    let limit = if caller.privilege == Privilege::Anonymous {
         MAX_ANONYMOUS_MESSAGE
     } else {
         MAX_BODY
@@ -140,7 +144,7 @@ async fn call_grpc(
     }
     let metadata = MetadataMap::from_headers(credentials.headers);
     let request = tonic::Request::from_parts(metadata, extensions, tokio_stream::iter(messages));
-    let path = format!("/{}", method.rule.what)
+    let path = format!("/{}", method.rule.endpoint)
         .parse()
         .map_err(|_| Status::internal("invalid method name"))?;
 

@@ -32,7 +32,7 @@ const LOGIN_NONCE_BYTES: usize = 16;
 const COOKIE_ATTRIBUTES: &str = "; Path=/; Secure; HttpOnly; SameSite=Strict";
 
 fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
-    cookies::named(headers, name).next()
+    cookies::find_all(headers, name).next()
 }
 
 /// The token behind the browser's session.
@@ -124,7 +124,7 @@ fn end_on_revocation(
     caller: Caller,
     permit: Permit,
 ) -> Response {
-    let revoked = Box::pin(async move { authorizer.revoked(&caller).await });
+    let revoked = Box::pin(async move { authorizer.wait_for_revocation(&caller).await });
     response.map(|body| {
         let pieces = body.into_data_stream().take_until(revoked);
         Body::from_stream(pieces.map(move |piece| {
@@ -145,7 +145,7 @@ fn reject(
 ) -> Response {
     let headers = request.headers();
     let is_browser = rule.browsers && wants_html(headers);
-    let is_page = is_browser || rule.what == "GET /";
+    let is_page = is_browser || rule.endpoint == "GET /";
     let needs_login = fault.code.class() == Class::Unauthenticated
         && !headers.contains_key(header::AUTHORIZATION);
 
@@ -270,7 +270,7 @@ pub(super) async fn login(
         .state
         .authorizer
         .as_ref()
-        .filter(|authorizer| authorizer.is_closed());
+        .filter(|authorizer| authorizer.requires_credentials());
     let (Some(authorizer), Some(sessions)) = (authorizer, &shared.sessions) else {
         return Redirect::to("/").into_response();
     };

@@ -2,7 +2,7 @@
 //! credentials with which the page calls the gRPC API for them.
 
 use axum::http::{HeaderMap, header};
-use kctl_shared::audit::CLIENT;
+use kctl_shared::audit::CLIENT_METADATA_KEY;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -49,7 +49,7 @@ impl Viewer {
         let session = if header.is_some() { None } else { session };
         let secret = header.or(session.map(|session| session.cookie));
 
-        let write_access = match &caller.right {
+        let write_access = match &caller.privilege {
             // Without a secret, a page of another site could send the forms.
             _ if secret.is_none() => WriteAccess::None,
             Privilege::All => WriteAccess::All,
@@ -70,7 +70,7 @@ impl Viewer {
             value.set_sensitive(true);
         }
 
-        let is_person = matches!(caller.right, Privilege::Person { .. });
+        let is_person = matches!(caller.privilege, Privilege::Person { .. });
         Self {
             name: if is_person {
                 caller.name.clone()
@@ -82,7 +82,7 @@ impl Viewer {
             write_access,
             credentials: Credentials {
                 authorization,
-                client: header_text(CLIENT).and_then(|name| name.parse().ok()),
+                client: header_text(CLIENT_METADATA_KEY).and_then(|name| name.parse().ok()),
             },
         }
     }
@@ -108,7 +108,7 @@ impl Interceptor for Credentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         for (key, value) in [
             ("authorization", &self.authorization),
-            (CLIENT, &self.client),
+            (CLIENT_METADATA_KEY, &self.client),
         ] {
             if let Some(value) = value {
                 request.metadata_mut().insert(key, value.clone());

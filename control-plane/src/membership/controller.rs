@@ -28,7 +28,7 @@ pub async fn run(
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Cancel-safe: the effect of a dropped arm shows in the configuration, which is read again.
         tokio::select! {
-            () = consensus.deposed() => {}
+            () = consensus.wait_until_deposed() => {}
             () = reconcile(&consensus, &artifacts, &vault, &holdings_sender) => {}
         }
         holdings_sender.send_replace(HoldingsByMember::new());
@@ -67,8 +67,8 @@ async fn reconcile(
                     consensus.add_learner(id, address).await
                 }
                 MembershipChange::Promote(id) => consensus.promote(id).await,
-                MembershipChange::HandOver(to) => consensus.hand_over(to).await,
-                MembershipChange::TakeOut(id) => consensus.take_out(id).await,
+                MembershipChange::HandOver(to) => consensus.transfer_leadership(to).await,
+                MembershipChange::TakeOut(id) => consensus.remove_member(id).await,
             };
             if let Err(fault) = result {
                 tracing::warn!(%fault, "cannot change the membership; retrying");

@@ -32,7 +32,7 @@ pub async fn run(
 ) -> Result<(), Fault> {
     let mut attempt = 0;
     let mut leader_hint = None;
-    while consensus.is_waiting() && !members.is_empty() {
+    while consensus.is_waiting_to_join() && !members.is_empty() {
         // Ask the leader if the last member named it, otherwise the members in turn.
         let url = leader_hint
             .take()

@@ -53,7 +53,7 @@ impl Levels {
 pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
     let reachable_level = || consensus.with_state(|state| next_level(state, holdings));
     // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
-    if reachable_level().is_none() || consensus.linearizable().await.is_err() {
+    if reachable_level().is_none() || consensus.ensure_linearizable().await.is_err() {
         return Ok(());
     }
     let Some(level) = reachable_level() else {

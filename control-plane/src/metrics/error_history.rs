@@ -68,8 +68,7 @@ impl ErrorHistory {
     }
 
     /// The errors of this version of the plugin.
-    // RENAME: query
-    pub fn of(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
+    pub fn query(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> ErrorSlots {
         let all_series = self.lock();
         let series = all_series.get(&(group.to_owned(), plugin.to_owned()));
         let keys = (times.start, String::new())..(times.end, String::new());
@@ -115,10 +114,16 @@ mod tests {
             since: 2 * SLOT_MS,
             slots: vec![(2 * SLOT_MS, 6)],
         };
-        assert_eq!(history.of("eu", "moody", "1.0.0", 0..3 * SLOT_MS), expected);
-        assert_eq!(history.of("eu", "moody", "2.0.0", 0..3 * SLOT_MS).slots, []);
         assert_eq!(
-            history.of("us", "moody", "1.0.0", 0..3 * SLOT_MS),
+            history.query("eu", "moody", "1.0.0", 0..3 * SLOT_MS),
+            expected
+        );
+        assert_eq!(
+            history.query("eu", "moody", "2.0.0", 0..3 * SLOT_MS).slots,
+            []
+        );
+        assert_eq!(
+            history.query("us", "moody", "1.0.0", 0..3 * SLOT_MS),
             ErrorSlots {
                 since: 0,
                 slots: Vec::new()

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use kctl_net::network::cause;
+use kctl_net::network::find_fault;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
@@ -37,8 +37,7 @@ pub trait Disk: Send + Sync + 'static {
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>>;
     /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread waits for the real
     /// disk.
-    // RENAME: simulated_latency
-    fn simulated(&self) -> Option<Duration> {
+    fn simulated_latency(&self) -> Option<Duration> {
         None
     }
 }
@@ -99,7 +98,7 @@ pub(super) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Fault {
 
 /// Why a record cannot be decoded: a later build wrote it, or it is damaged.
 pub(super) fn unreadable(path: &Path, error: &io::Error) -> Fault {
-    cause(error).unwrap_or_else(|| corrupt(path, error))
+    find_fault(error).unwrap_or_else(|| corrupt(path, error))
 }
 
 /// Opens the database. The caller holds our lock, so no other process has it open.

@@ -126,7 +126,7 @@ impl Introduction {
     async fn spread_roster(&self) {
         // The roster only grows, so its length tells whether a member has the newest one.
         let mut sent_lengths = BTreeMap::new();
-        let mut updates = self.network.machine.watch_decided();
+        let mut updates = self.network.machine.watch_agent_updates();
         loop {
             let members = updates.borrow_and_update().members.clone();
             let length = self.network.roster.known().len();

@@ -75,7 +75,7 @@ impl LogStore {
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let memory = load(&*disk).map_err(|e| unreadable(path, &e))?;
         let (writer, queue) = unbounded_channel();
-        if let Some(latency) = disk.simulated() {
+        if let Some(latency) = disk.simulated_latency() {
             tokio::spawn(write_task(disk, queue, latency));
         } else {
             std::thread::Builder::new()

@@ -24,7 +24,7 @@ use super::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode,
     encode,
 };
-use crate::state::members::configured;
+use crate::state::members::record_configuration;
 use crate::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by};
 
 const HEAD_KEY: &[u8] = b"head";
@@ -109,7 +109,7 @@ impl Machine {
             offset: 0,
             proposed_at: self.state.clock,
         };
-        configured(&mut self.state, stamp, &members, &voters);
+        record_configuration(&mut self.state, stamp, &members, &voters);
     }
 }
 
@@ -128,8 +128,7 @@ pub(super) struct StateMachine {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentUpdates {
     /// Index of the last entry that may have changed the spec of an existing node.
-    // RENAME: index
-    pub turn: u64,
+    pub index: u64,
     /// gRPC URLs of all members.
     pub members: Arc<[String]>,
     /// The trusted certificate authorities, as PEM.
@@ -151,15 +150,15 @@ impl AgentUpdates {
             }
         });
         Self {
-            turn,
+            index: turn,
             members: urls.collect(),
-            trusted: state.access.trusted().into(),
+            trusted: state.access.trusted_authorities().into(),
         }
     }
 
     /// Replaces only the values that changed, because thousands of sessions share each allocation.
     fn update(&mut self, now: Self) {
-        self.turn = now.turn;
+        self.index = now.index;
         if self.members != now.members {
             self.members = now.members;
         }
@@ -297,8 +296,7 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
-    // RENAME: watch_agent_updates
-    pub(super) fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
+    pub(super) fn watch_agent_updates(&self) -> watch::Receiver<AgentUpdates> {
         self.agent_updates.subscribe()
     }
 

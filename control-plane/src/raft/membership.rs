@@ -35,8 +35,7 @@ impl Consensus {
     ///
     /// # Errors
     /// As [`Self::add_learner`].
-    // RENAME: remove_member
-    pub async fn take_out(&self, id: u64) -> Result<(), Fault> {
+    pub async fn remove_member(&self, id: u64) -> Result<(), Fault> {
         let ids = BTreeSet::from([id]);
         let voter = self.members().get(&id).is_some_and(|m| m.voter);
         let change = if voter {
@@ -68,22 +67,19 @@ impl Consensus {
     ///
     /// # Errors
     /// `INTERNAL` if consensus has ended on this member.
-    // RENAME: transfer_leadership
-    pub async fn hand_over(&self, to: u64) -> Result<(), Fault> {
+    pub async fn transfer_leadership(&self, to: u64) -> Result<(), Fault> {
         let sent = self.raft.trigger().transfer_leader(to).await;
         sent.map_err(|e| Fault::new(Code::INTERNAL, format!("consensus has ended: {e}")))
     }
 
     /// Whether this member is still waiting to join a cluster.
-    // RENAME: is_waiting_to_join
-    pub fn is_waiting(&self) -> bool {
+    pub fn is_waiting_to_join(&self) -> bool {
         self.members().is_empty() && !self.roster.is_pending()
     }
 
     /// Returns once this member may not take part, with the fault with which it must end: `MEMBER_ID_REUSED` if it has lost
     /// the store that the other members know. Cancel-safe.
-    // RENAME: wait_until_rejected
-    pub async fn rejected(&self) -> Fault {
+    pub async fn wait_until_rejected(&self) -> Fault {
         self.roster.wait_until_ended().await
     }
 

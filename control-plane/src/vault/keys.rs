@@ -5,7 +5,7 @@
 //! once that key comes first in the file of every member.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -18,8 +18,7 @@ use crate::state::members::MemberState;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the certificate
 /// authority, or else the key that the cluster created itself.
-// RENAME: current_key_id
-pub fn in_use(state: &ClusterState) -> Option<String> {
+pub fn current_key_id(state: &ClusterState) -> Option<String> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.clone());
     recorded
         .or_else(|| sealed_with(&state.access.authorities.last()?.key))
@@ -27,9 +26,8 @@ pub fn in_use(state: &ClusterState) -> Option<String> {
 }
 
 /// The id of the key that every member needs in its file; `None` if the replicated state has the key.
-// RENAME: required_file_key_id
-pub fn needed(state: &ClusterState) -> Option<String> {
-    in_use(state).filter(|id| {
+pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
+    current_key_id(state).filter(|id| {
         state
             .sealing_key
             .as_ref()
@@ -41,8 +39,7 @@ pub fn needed(state: &ClusterState) -> Option<String> {
 ///
 /// # Errors
 /// `SEALING_KEY_WRONG`.
-// RENAME: ensure_has_key
-pub fn check(needed: Option<&str>, member: &str, key_ids: &[String]) -> Result<(), Fault> {
+pub fn ensure_has_key(needed: Option<&str>, member: &str, key_ids: &[String]) -> Result<(), Fault> {
     match needed {
         Some(id) if key_ids.iter().all(|key_id| key_id != id) => Err(missing_key_error(member, id)),
         _ => Ok(()),
@@ -70,8 +67,7 @@ fn members_not_ready_for(
 }
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
-// RENAME: is_rotation_due
-pub fn is_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
+pub fn is_rotation_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
     state.feature_level >= Level::THREE
         && state
             .sealing
@@ -82,12 +78,12 @@ pub fn is_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> boo
 
 /// Members that lack the cluster's key, and a change of the key that is not complete.
 pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condition> {
-    let required_id = needed(state);
+    let required_id = required_file_key_id(state);
     let mut conditions = Vec::new();
     for (id, member) in members {
         // Older members do not report their keys.
         if member.level >= Level::THREE
-            && let Err(fault) = check(
+            && let Err(fault) = ensure_has_key(
                 required_id.as_deref(),
                 &format!("member {id}"),
                 &member.sealing_keys,
@@ -106,7 +102,7 @@ pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condi
 
 /// A warning if some members have a new key first in their files, but others do not yet.
 fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<Condition> {
-    let current_id = in_use(state);
+    let current_id = current_key_id(state);
     let new_id = members
         .values()
         .filter(|member| member.level >= Level::THREE)
@@ -120,7 +116,7 @@ fn pending_rotation(state: &ClusterState, members: &HoldingsByMember) -> Option<
         code: Code::SEALING_KEY_PENDING.into(),
         message: format!(
             "the sealing key {new_id} is not in use yet; members that do not have it first: {}",
-            names(&members_behind)
+            join_names(&members_behind)
         ),
         facts: None,
     })

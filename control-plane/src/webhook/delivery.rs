@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
-use kctl_net::http::{direct, public, reason};
+use kctl_net::http::{direct_client, failure_reason, public_client};
 use kctl_shared::fault::Fault;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
@@ -38,9 +38,9 @@ impl Receiver {
     pub(super) fn new(url: Url, headers: HeaderMap) -> Result<Self, Fault> {
         // Plain HTTP also works on a machine without a certificate store.
         let builder = if url.scheme() == "https" {
-            public()
+            public_client()
         } else {
-            direct()
+            direct_client()
         };
         let builder = builder
             .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
@@ -53,7 +53,7 @@ impl Receiver {
             .map_err(|e| {
                 invalid(format!(
                     "cannot load the certificate authorities of this machine: {}",
-                    reason(&e)
+                    failure_reason(&e)
                 ))
                 .hint("install the package ca-certificates, or set SSL_CERT_FILE")
             })?;
@@ -83,7 +83,7 @@ impl Receiver {
     async fn post(&self, event: &Event) -> Result<(), Failure> {
         let response = self.client.post(self.url.clone()).json(event).send().await;
         let status = response
-            .map_err(|e| Failure::Transient(reason(&e.without_url())))?
+            .map_err(|e| Failure::Transient(failure_reason(&e.without_url())))?
             .status();
 
         let why = format!("the receiver answered {status}");

@@ -46,7 +46,7 @@ impl Stalls {
             if stall::waits_as_planned(operation) {
                 state.last_planned_wait = now;
             }
-            if let Some(since) = stall::since(operation) {
+            if let Some(since) = stall::stalled_since(operation) {
                 let stalled_for =
                     Duration::from_millis(now.since(since.max(state.last_planned_wait)));
                 if stalled_for >= self.limit && state.reported_stall != Some(since) {

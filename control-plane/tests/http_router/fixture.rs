@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub fn client() -> reqwest::Client {
-    kctl_net::http::direct().build().unwrap()
+    kctl_net::http::direct_client().build().unwrap()
 }
 
 pub struct Server {
@@ -94,12 +94,12 @@ impl MemberReads for FakeMember {
     fn gauges(&self) -> Gauges {
         Gauges {
             term: 7,
-            leads: true,
+            is_leader: true,
             applied_index: 41,
         }
     }
 
-    fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
+    fn ended_operations(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
         [ended_operation()]
             .into_iter()
             .filter(|o| group.is_none_or(|group| o.group == group))
@@ -107,8 +107,8 @@ impl MemberReads for FakeMember {
             .collect()
     }
 
-    fn outlines(&self, limit: usize, _: Option<&str>) -> Vec<OperationView> {
-        self.ended(limit, None)
+    fn operation_outlines(&self, limit: usize, _: Option<&str>) -> Vec<OperationView> {
+        self.ended_operations(limit, None)
     }
 
     fn operation(&self, id: &str) -> Option<OperationView> {

@@ -23,7 +23,9 @@ async fn the_openapi_document_lists_exactly_the_methods_and_get_routes() {
         );
     }
 
-    let reads = TABLE.iter().filter_map(|row| row.what.strip_prefix("GET "));
+    let reads = TABLE
+        .iter()
+        .filter_map(|row| row.endpoint.strip_prefix("GET "));
     let reads =
         reads.filter(|path| path.starts_with("/api/v1/") && !path.ends_with("openapi.json"));
     for path in reads.clone() {

@@ -2,7 +2,7 @@
 
 use kctl_control_plane::raft::seed;
 use kctl_control_plane::state::members::MemberState;
-use kctl_control_plane::state::restored;
+use kctl_control_plane::state::restore_from_backup;
 use kctl_shared::codes::Code;
 
 use super::*;
@@ -19,7 +19,7 @@ impl Cluster {
         };
         self.members.insert(id, address.clone());
         self.run_as(id, listener, BTreeMap::new()).await;
-        assert!(self.running[&id].consensus.is_waiting());
+        assert!(self.running[&id].consensus.is_waiting_to_join());
         address
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
     /// Waits until the member is rejected, and checks that it took no entry.
     async fn assert_rejected(&self, id: u64) {
         let member = &self.running[&id].consensus;
-        let fault = tokio::time::timeout(crate::wait::deadline(), member.rejected())
+        let fault = tokio::time::timeout(crate::wait::deadline(), member.wait_until_rejected())
             .await
             .unwrap();
         assert_eq!(fault.code, Code::MEMBER_ID_REUSED);
@@ -128,10 +128,10 @@ impl Cluster {
             let consensus = &self.running[&leader].consensus;
             if leader == id {
                 let to = (*consensus.members().keys().find(|other| **other != id)?).to_owned();
-                consensus.hand_over(to).await.ok()?;
+                consensus.transfer_leadership(to).await.ok()?;
                 return None;
             }
-            consensus.take_out(id).await.ok()
+            consensus.remove_member(id).await.ok()
         })
         .await;
     }
@@ -251,7 +251,7 @@ async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
     cluster.stop(3).await;
     cluster.restart(2).await;
     assert!(
-        !cluster.running[&2].consensus.is_waiting(),
+        !cluster.running[&2].consensus.is_waiting_to_join(),
         "no other cluster may take it"
     );
     cluster.restart(3).await;
@@ -309,7 +309,7 @@ async fn leadership_can_be_transferred() {
         until("the other to lead", || async {
             let consensus = &cluster.running[&leader].consensus;
             if consensus.watch_leadership().borrow().is_leader {
-                consensus.hand_over(to).await.unwrap();
+                consensus.transfer_leadership(to).await.unwrap();
             }
             cluster.running[&to]
                 .consensus
@@ -339,7 +339,7 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
     // Restore the stopped member as a cluster of its own, at its old address, while the others still send to it.
     cluster.wipe(1).await;
     let only = BTreeMap::from([(1, cluster.members[&1].clone())]);
-    restored(&mut state, at, 9, &only, captured.index);
+    restore_from_backup(&mut state, at, 9, &only, captured.index);
     seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
     cluster.restart(1).await;
     let restored_member = cluster.running[&1].consensus.clone();

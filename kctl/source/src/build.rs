@@ -15,7 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_package::{Evaluator, LoadOptions, LoadedPackage, Sources, read, refused, sources_of};
+use kctl_package::{
+    Evaluator, LoadOptions, LoadedPackage, Sources, packing_error, read, sources_of,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -95,7 +97,7 @@ pub fn build_and_read(
             "the build produced {:?}, a native library",
             library.file_name()
         );
-        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
     }
 
     // Read the built files. The rockspec says how to build them, which is done.
@@ -174,7 +176,7 @@ fn copy(from: &Path, to: &Path, total: &mut CopiedSize) -> Result<(), Fault> {
         if total.files > MAX_FILES || total.bytes > MAX_BYTES {
             let message =
                 format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
-            return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
+            return Err(packing_error(Code::ARCHIVE_TOO_LARGE, message));
         }
         if metadata.is_symlink() {
             let linked = fs::read_link(&path)
@@ -283,7 +285,7 @@ fn convert_tree_to_rock(tree: &Path, rock: &Path) -> io::Result<String> {
 }
 
 fn build_error(error: io::Error) -> Fault {
-    refused(
+    packing_error(
         Code::BUILD_FAILED,
         format!("cannot build the plugin here: {error}"),
     )

@@ -302,7 +302,7 @@ impl FetchedSources {
         installed: &[PluginView],
         input: &SolverInput,
     ) -> Provided {
-        let mut provided = Provided::by(kongs);
+        let mut provided = Provided::from_kongs(kongs);
         for (plugin, origin) in installed
             .iter()
             .filter_map(|plugin| Some((plugin, plugin.origin.as_ref()?)))

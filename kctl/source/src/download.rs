@@ -184,14 +184,15 @@ fn build_client(url: &Url) -> Result<HttpClient, Fault> {
             .build()
     };
 
-    match build(http::public()) {
+    match build(http::public_client()) {
         Ok(client) => Ok(HttpClient {
             client,
             https_error: None,
         }),
         // Plain HTTP also works on a machine without a certificate store.
         Err(tls_error) => Ok(HttpClient {
-            client: build(http::direct()).map_err(|e| download_error(url, &describe_error(e)))?,
+            client: build(http::direct_client())
+                .map_err(|e| download_error(url, &describe_error(e)))?,
             https_error: Some(describe_error(tls_error)),
         }),
     }
@@ -245,7 +246,7 @@ pub fn too_large_error(file: &str, limit: u64) -> Fault {
 }
 
 fn describe_error(error: reqwest::Error) -> String {
-    http::reason(&error.without_url())
+    http::failure_reason(&error.without_url())
 }
 
 pub fn download_error(url: &Url, why: &str) -> Fault {

@@ -16,7 +16,7 @@ pub fn find_installed<'a>(plugins: &'a [PluginView], name: &str) -> Option<&'a P
             plugin
                 .origin
                 .iter()
-                .any(|origin| rock.accepts(&origin.rock))
+                .any(|origin| rock.matches_name(&origin.rock))
         })
     };
     plugins
@@ -59,7 +59,7 @@ impl Origins {
                 !wanted.name.ends_with(&plugin.name),
             )
         });
-        let is_wanted = |origin: &&RockOrigin| wanted.accepts(&origin.rock);
+        let is_wanted = |origin: &&RockOrigin| wanted.matches_name(&origin.rock);
         for plugin in &plugins {
             if let Some(origin) = plugin.origin.as_ref().filter(is_wanted) {
                 return servers.follow_release(origin, &plugin.libraries);

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use kctl_package::{LoadOptions, LoadedPackage, Sources, gather, go, read, read_published};
+use kctl_package::{
+    LoadOptions, LoadedPackage, Sources, add_dependencies, go, read, read_published,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -91,7 +93,8 @@ impl Source {
         let mut loaded = loaded.map_err(|error| self.add_source_name(error))?;
 
         if !self.dependencies.is_empty() {
-            loaded.package = gather(loaded.package, &self.dependencies, options, self.host.lua())?;
+            loaded.package =
+                add_dependencies(loaded.package, &self.dependencies, options, self.host.lua())?;
         }
         loaded.package = loaded.package.with_nginx(&self.options.nginx)?;
         loaded.package.libraries.clone_from(&self.libraries);
@@ -106,7 +109,7 @@ impl Source {
             }
             sources => sources?,
         };
-        Ok(sources.several().unwrap_or_default().to_vec())
+        Ok(sources.ambiguous_names().unwrap_or_default().to_vec())
     }
 
     /// Packs the plugin alone, and never builds it.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
-use kctl_net::tls::JOIN_TOKEN;
+use kctl_net::tls::JOIN_TOKEN_VAR;
 
 use super::change::parse_duration;
 
@@ -20,7 +20,7 @@ pub struct MemberInitArgs {
     #[arg(long, value_parser = value_parser!(u16).range(1024..=65533))]
     pub port: Option<u16>,
     /// Join the cluster that created this token, instead of starting a new one.
-    #[arg(long, value_name = "TOKEN", env = JOIN_TOKEN, hide_env_values = true)]
+    #[arg(long, value_name = "TOKEN", env = JOIN_TOKEN_VAR, hide_env_values = true)]
     pub join_token: Option<String>,
     #[command(flatten)]
     pub run: InitArgs,
@@ -29,7 +29,7 @@ pub struct MemberInitArgs {
 #[derive(Clone, Debug, Args)]
 pub struct NodeInitArgs {
     /// The token that `kctl cluster init` or `kctl node token create` printed.
-    #[arg(long, value_name = "TOKEN", env = JOIN_TOKEN, hide_env_values = true)]
+    #[arg(long, value_name = "TOKEN", env = JOIN_TOKEN_VAR, hide_env_values = true)]
     pub join_token: String,
     /// Group that the token was created for. Default: the group named default.
     #[arg(long)]

@@ -6,7 +6,7 @@ mod names;
 use std::path::Path;
 
 use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
-use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, NoKongConf};
+use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_shared::codes::{Code, Topic};
@@ -179,14 +179,16 @@ fn plugins_key(grammar: Grammar) -> &'static str {
 /// Reads the file. Fails if Kong takes no settings from it. `subcommand` is for the hint.
 fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> Outcome<ConfFile> {
     let file = ConfFile::read(&args.conf, grammar).map_err(|e| conf_error(e, &args.conf))?;
-    let Some(other_format) = file.is_other() else {
+    let Some(other_format) = file.wrong_file_kind() else {
         return Ok(file);
     };
     let error = other_format.error(&args.conf);
     let conf = args.conf.display();
     let hint = match other_format {
-        NoKongConf::Utf16(encoding) => format!("iconv -f {encoding} -t UTF-8 {conf} > {conf}.utf8"),
-        NoKongConf::Nginx => format!("kctl conf {subcommand} --conf /etc/kong/kong.conf"),
+        WrongFileKind::Utf16(encoding) => {
+            format!("iconv -f {encoding} -t UTF-8 {conf} > {conf}.utf8")
+        }
+        WrongFileKind::Nginx => format!("kctl conf {subcommand} --conf /etc/kong/kong.conf"),
     };
     Err(Fault::new(error.code, error.message).hint(hint).into())
 }

@@ -99,7 +99,7 @@ async fn run_detached(args: &DevArgs) -> Outcome {
         .stderr(log)
         .spawn()?;
 
-    if let Err(fault) = health::wait(&plan, START_TIMEOUT).await {
+    if let Err(fault) = health::wait_until_ready(&plan, START_TIMEOUT).await {
         // `down` deletes the directory with its logs, so print this one first.
         eprint!(
             "{}",

@@ -28,7 +28,7 @@ pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
 }
 
 fn unknown_code_error(code: &str) -> Fault {
-    let similar_codes = codes::near(code);
+    let similar_codes = codes::suggest(code);
     let hint = if similar_codes.is_empty() {
         "kctl explain lists all codes".to_owned()
     } else {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_package::{Span, Token, tokens};
+use kctl_package::{Span, Token, tokenize};
 
 use super::expression::{Piece, Place, TableFields, Value};
 
@@ -25,7 +25,7 @@ pub(super) struct Chunk<'a> {
 impl<'a> Chunk<'a> {
     pub fn new((path, source): &'a (String, Vec<u8>)) -> Self {
         let (tokens, spans) = if path.ends_with(".lua") {
-            tokens(source)
+            tokenize(source)
         } else {
             Default::default()
         };

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::{DECLARATION, LoadedPackage, Package, Scan, Token};
+use kctl_package::{DECLARATION_FILE, LoadedPackage, Package, Scan, Token};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
@@ -34,7 +34,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     let changes = Changes::of(&loaded.package);
     let package = remove_wrappers(&loaded.package)?;
     let files: Files = package
-        .placed()
+        .installed_files()
         .map(|(path, bytes)| (path, bytes.to_vec()))
         .collect();
     let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
@@ -182,7 +182,7 @@ impl<'a> Renamer<'a> {
             // A C module has its name compiled into its entry point.
             let is_native = chunk.path.ends_with(".so")
                 && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
-            let declares_module = chunk.path.ends_with(DECLARATION)
+            let declares_module = chunk.path.ends_with(DECLARATION_FILE)
                 && self.find_mentions(chunk.source).next().is_some();
             if is_native || declares_module {
                 let why = "has a module name that kctl cannot change";

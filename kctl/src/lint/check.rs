@@ -42,7 +42,7 @@ pub fn check_package(
 
     // Packing has findings of its own, such as those about the rockspec.
     let mut raw_findings: Vec<_> = loaded
-        .oddities
+        .warnings
         .iter()
         .cloned()
         .map(|(rule, message)| RawFinding::new(rule, "", message))
@@ -104,7 +104,7 @@ pub(super) fn build_job<'a>(
     // This includes the modules beside the plugin, under the paths at which Lua would find them.
     let mut files = Vec::new();
     let mut contents = Vec::new();
-    for (key, bytes) in package.placed() {
+    for (key, bytes) in package.installed_files() {
         files.push(FileHeader {
             chunk: user_path(loaded, &key),
             key,
@@ -124,7 +124,7 @@ pub(super) fn build_job<'a>(
             .flat_map(|f| list_possible_modules(f))
             .collect(),
         dicts: package
-            .nginx()
+            .nginx_settings()
             .unwrap_or_default()
             .iter()
             .filter_map(|s| s.shared_dict().map(str::to_owned))

@@ -3,7 +3,7 @@
 
 use kctl_package::go::Dump;
 use kctl_package::{LoadedPackage, Package};
-use kctl_shared::spec::DUMP;
+use kctl_shared::spec::DUMP_FILE;
 use serde_json::Value;
 
 /// `None` for a plugin in Lua.
@@ -30,7 +30,12 @@ pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     // Findings name the dump, because the user has no such Lua files.
     let origins = files
         .iter()
-        .map(|(file, _)| (format!("kong/plugins/{plugin}/{file}"), DUMP.to_owned()))
+        .map(|(file, _)| {
+            (
+                format!("kong/plugins/{plugin}/{file}"),
+                DUMP_FILE.to_owned(),
+            )
+        })
         .collect();
     let files = files.map(|(file, text)| (file.to_owned(), text.into_bytes()));
     let package = Package {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use kctl_package::{Evaluator, RockspecGlobals, refused};
+use kctl_package::{Evaluator, RockspecGlobals, packing_error};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
@@ -32,15 +32,18 @@ impl Evaluator for SandboxEvaluator {
 
 fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
     let output = child::run(&Job::Rockspec(name.to_owned()), &[source])
-        .map_err(|e| refused(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
+        .map_err(|e| packing_error(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
     for line in output.lines {
         if let ChildMessage::Rockspec(result) = line {
-            return result.map_err(|(code, message)| refused(code, message));
+            return result.map_err(|(code, message)| packing_error(code, message));
         }
     }
     let why = match output.death {
         Some(death) => death.to_string(),
         None => "running it gave no result".into(),
     };
-    Err(refused(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}")))
+    Err(packing_error(
+        Code::ROCKSPEC_ENDLESS,
+        format!("{name}: {why}"),
+    ))
 }

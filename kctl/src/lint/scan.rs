@@ -201,7 +201,7 @@ impl<'a> Sources<'a> {
         }
 
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
-            if self.job.known.has(module) || kong_includes(module) {
+            if self.job.known.has_module(module) || kong_includes(module) {
                 return Some((
                     Code::MODULE_KONGS_OWN,
                     format!(
@@ -228,7 +228,7 @@ impl<'a> Sources<'a> {
 
         if module == "kong" || module.starts_with("kong.") {
             return match plugin_of(module) {
-                Some(name) if self.job.known.has(module) => Some((
+                Some(name) if self.job.known.has_module(module) => Some((
                     Code::BUNDLED_MODULE,
                     format!("{module} is a part of Kong's own plugin {name}"),
                 )),

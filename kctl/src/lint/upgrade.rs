@@ -170,12 +170,15 @@ const TRY_ONE_NODE_HELP: &str =
 /// The files of other releases that `package` requires, directly or not. All plugins of a Kong share their modules.
 fn find_borrowed_files(package: &Package, group: &[&Package]) -> Vec<PackagedFile> {
     let others = group.iter().filter(|other| other.plugin != package.plugin);
-    let files =
-        others.flat_map(|other| other.placed().zip(other.files.iter().chain(&other.extras)));
+    let files = others.flat_map(|other| {
+        other
+            .installed_files()
+            .zip(other.files.iter().chain(&other.extras))
+    });
     let mut available_files: BTreeMap<String, &PackagedFile> =
         files.map(|((path, _), file)| (path, file)).collect();
     let mut pending_sources = Vec::new();
-    for (path, bytes) in package.placed() {
+    for (path, bytes) in package.installed_files() {
         available_files.remove(&path);
         pending_sources.push(bytes);
     }

@@ -182,7 +182,7 @@ impl Daemons {
         self.stop.cancel();
         let _crashed = self.agent.join();
         // A scratch Kong of a killed command may have been starting when this one began.
-        scratch::sweep(&self.prefix);
+        scratch::remove_leftovers(&self.prefix);
     }
 }
 

@@ -39,7 +39,7 @@ pub async fn find(directory: &Directory, request: &Request) -> Outcome<(Config, 
     let kong = discover(&stored, request).await?;
     check_same_kong(directory, &stored, &kong)?;
     check_no_agent(directory, &kong)?;
-    let lock = DirectoryLock::on(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
+    let lock = DirectoryLock::acquire(&[&kong.prefix]).map_err(|_| agent_error(&kong))?;
     check_user(&kong)?;
 
     let mut document: DocumentMut = text
@@ -71,7 +71,7 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
     let prefix = absolute(&request.prefix)?;
     // The stored prefix belongs to the stored kong.conf.
     let stored_prefix = match (&conf, &stored.conf) {
-        (Some(conf), Some(stored_conf)) if !process::is_same(conf, stored_conf) => None,
+        (Some(conf), Some(stored_conf)) if !process::is_same_path(conf, stored_conf) => None,
         _ => stored.prefix.clone(),
     };
     let hints = KongSection {
@@ -84,10 +84,10 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
         ..stored.clone()
     };
 
-    let result = match discovery::kong(&hints).await {
+    let result = match discovery::find_kong(&hints).await {
         // Fall back on the stored executable, because `sudo` has a PATH of its own.
         Err(fault) if fault.code == Code::KONG_NOT_FOUND && stored.bin.is_some() => {
-            discovery::kong(&KongSection {
+            discovery::find_kong(&KongSection {
                 bin: stored.bin.clone(),
                 ..hints
             })
@@ -116,7 +116,7 @@ fn check_same_kong(
     let Some(conf) = stored
         .conf
         .as_ref()
-        .filter(|conf| !process::is_same(conf, &kong.conf))
+        .filter(|conf| !process::is_same_path(conf, &kong.conf))
     else {
         return Ok(());
     };
@@ -140,7 +140,7 @@ fn check_same_kong(
 fn check_no_agent(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
     if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
         && let Ok(agent_kong) = agent.kong()
-        && process::is_same(&agent_kong.prefix, &kong.prefix)
+        && process::is_same_path(&agent_kong.prefix, &kong.prefix)
     {
         return Err(agent_error(kong));
     }

@@ -128,7 +128,7 @@ pub async fn wait_for_migrations(gateway: &Kong) {
     }
     warn(
         gateway
-            .unfinished()
+            .unfinished_migrations()
             .map(|why| format!("{}; to try again: kctl status --local", why.message)),
     );
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{NodeResult, StepPhase};
-use kctl_shared::operation_log::title;
+use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use kctl_shared::spec::StepWord;
 
@@ -55,7 +55,7 @@ impl Bars {
         let bar = self.by_step.entry(index).or_insert_with(|| {
             let bar = new_bar(BAR_WIDTH, "{prefix:12} {bar:18} {pos}/{len}  {msg}");
             self.display
-                .add(bar.with_prefix(format!("{label}{}", title(step))))
+                .add(bar.with_prefix(format!("{label}{}", step_title(step))))
         });
         bar.set_length(step.nodes.len().max(1) as u64);
         bar.set_position(count_verified_nodes(step) as u64);

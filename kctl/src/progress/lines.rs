@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation::{Phase, StepPhase};
-use kctl_shared::operation_log::title;
+use kctl_shared::operation_log::step_title;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
@@ -33,7 +33,7 @@ impl Lines {
         let mut lines = Vec::new();
         for (index, step) in view.steps.iter().enumerate() {
             if step.finished_at.is_some() && self.printed_steps.insert(index) {
-                lines.push(format!("{:14} {}", title(step), describe_result(step)));
+                lines.push(format!("{:14} {}", step_title(step), describe_result(step)));
                 self.waits.note_progress();
             }
         }

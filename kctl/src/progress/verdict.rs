@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence;
 use kctl_shared::operation::{NodeResult, Phase, StepKind};
-use kctl_shared::operation_log::title;
+use kctl_shared::operation_log::step_title;
 use kctl_shared::proto::v1::{NodeStepView, OperationView};
 
 use super::has_stopped;
@@ -34,7 +34,7 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
         return Ok(());
     }
 
-    if let Some(line) = evidence::rolled_back(view) {
+    if let Some(line) = evidence::describe_rollback(view) {
         note!("↺ {line}");
     }
     let unproven = find_nodes_awaiting_start(view);
@@ -80,7 +80,7 @@ fn find_nodes_awaiting_start(view: &OperationView) -> BTreeMap<&String, &NodeSte
 fn print_failures(view: &OperationView) {
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
-            note!("✖ {}: {} failed", title(step), node.node);
+            note!("✖ {}: {} failed", step_title(step), node.node);
             note!("    {}", node.message);
             note!("    {}", node.code);
         }
@@ -152,7 +152,7 @@ fn print_leftover_files(client: &Client, view: &OperationView) {
         };
         note!(
             "  staged files may remain on {}; {who} deletes them as soon as it can",
-            names(&excused_nodes)
+            join_names(&excused_nodes)
         );
     }
 }

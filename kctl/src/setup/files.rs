@@ -136,7 +136,7 @@ pub fn agent_config(
 
     let mut directories = String::new();
     if let Some(local) = local_lua_dir {
-        match relocation::choose(local, &default_state_dir()) {
+        match relocation::choose_safe_lua_dir(local, &default_state_dir()) {
             // The directory is not safe for an agent that runs as root, so the plugins move.
             Some(safe_dir) => {
                 directories += &path_setting("lua_dir", &safe_dir);

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kctl_net::tls::JOIN_TOKEN;
+use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::{self, Code};
 use kctl_shared::fault::Fault;
 
@@ -44,7 +44,7 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
         // Root's environment is not for another user to read.
         Some((uid, gid)) => command.uid(uid).gid(gid).env_clear(),
         // The agent keeps the rest: Kong's commands may need it.
-        None => command.env_remove(JOIN_TOKEN).env_remove("KCTL_TOKEN"),
+        None => command.env_remove(JOIN_TOKEN_VAR).env_remove("KCTL_TOKEN"),
     };
 
     let spawn_error = |e| {

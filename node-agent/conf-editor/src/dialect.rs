@@ -74,13 +74,10 @@ pub enum PreflightSupport {
 pub struct Dialect {
     pub version: KongVersion,
     pub grammar: Grammar,
-    // RENAME: reload_method
-    pub takes: ReloadMethod,
-    // RENAME: preflight_support
-    pub trials: PreflightSupport,
+    pub reload_method: ReloadMethod,
+    pub preflight_support: PreflightSupport,
     /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's own file.
-    // RENAME: prepared_file
-    pub prepared: Option<&'static str>,
+    pub prepared_file: Option<&'static str>,
     /// First line of an empty declarative configuration.
     pub format_version: &'static str,
     /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has named its own.
@@ -120,8 +117,7 @@ impl Dialect {
     }
 
     /// The key that lists plugins, for messages.
-    // RENAME: plugins_key
-    pub fn key(&self) -> &'static str {
+    pub fn plugins_key(&self) -> &'static str {
         match self.grammar {
             Grammar::Conf(style) => style.lists.key(),
             Grammar::Yml(key) => key.as_str(),
@@ -129,14 +125,12 @@ impl Dialect {
     }
 
     /// Whether the plugin comes with this Kong.
-    // RENAME: bundles
-    pub fn has(&self, plugin: &str) -> bool {
+    pub fn bundles(&self, plugin: &str) -> bool {
         self.bundled.contains(plugin)
     }
 
     /// A list with `bundled` replaced by the names of the plugins that come with this Kong.
-    // RENAME: expand_bundled
-    pub fn expanded(&self, names: &[String]) -> BTreeSet<String> {
+    pub fn expand_bundled(&self, names: &[String]) -> BTreeSet<String> {
         let mut plugins: BTreeSet<String> = names.iter().cloned().collect();
         if plugins.remove("bundled") {
             plugins.extend(self.bundled.iter().cloned());
@@ -145,43 +139,42 @@ impl Dialect {
     }
 
     /// Whether the exit code of `kong migrations list` shows pending migrations.
-    // RENAME: can_list_migrations
-    pub fn tells_migrations(&self) -> bool {
+    pub fn can_list_migrations(&self) -> bool {
         self.version >= KongVersion::new(1, 0, 0)
     }
 
     /// Whether this Kong reads `daos.lua`, schemas and handlers only in the form of 3.0.
-    // RENAME: is_3_or_later
-    pub fn is_modern(&self) -> bool {
+    pub fn is_3_or_later(&self) -> bool {
         self.version >= KongVersion::new(3, 0, 0)
     }
 
     /// Whether this Kong passes `nginx_<block>_<directive>` settings to nginx.
-    // RENAME: can_inject_directives
-    pub fn injects(&self) -> bool {
+    pub fn can_inject_directives(&self) -> bool {
         self.version >= KongVersion::new(0, 15, 0)
     }
 
     fn for_version(version: KongVersion) -> Self {
         let since = |major, minor, patch| version >= KongVersion::new(major, minor, patch);
-        let bundled = BUNDLED.iter().filter(|(_, since)| *since <= version.line());
+        let bundled = BUNDLED
+            .iter()
+            .filter(|(_, since)| *since <= version.major_minor());
         Self {
             version,
             bundled: Arc::new(bundled.map(|(name, _)| (*name).to_owned()).collect()),
             grammar: grammar(version),
-            takes: if since(0, 11, 0) {
+            reload_method: if since(0, 11, 0) {
                 ReloadMethod::Reload
             } else {
                 ReloadMethod::Restart
             },
-            trials: if since(1, 1, 0) {
+            preflight_support: if since(1, 1, 0) {
                 PreflightSupport::ParseAndBoot
             } else if since(0, 11, 0) {
                 PreflightSupport::BootOnDatabase
             } else {
                 PreflightSupport::None
             },
-            prepared: if since(0, 10, 0) {
+            prepared_file: if since(0, 10, 0) {
                 Some(".kong_env")
             } else if since(0, 9, 0) {
                 Some("kong.conf")

@@ -27,10 +27,10 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
 pub use ignored::IgnoredSetting;
-pub use kind::NoKongConf;
+pub use kind::WrongFileKind;
 pub use list::MisreadList;
 pub use lua_path::ManagedLuaPath;
-pub use names::{names_meant, names_without_custom_plugins};
+pub use names::{intended_names, names_without_custom_plugins};
 pub use repeated::{DuplicateKey, Setting};
 pub use style::{Comments, Lists, Style};
 
@@ -94,16 +94,14 @@ impl KongConf {
     }
 
     /// Copies the lines whose key passes `keep` into a new file, byte for byte.
-    // RENAME: filter_lines
-    pub fn only(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
+    pub fn filter_lines(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
         let kept = self.parsed.entries.iter().filter(|entry| keep(&entry.key));
         kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied())
             .collect()
     }
 
     /// Whether this Kong takes plugins from the list `key`.
-    // RENAME: reads_plugins_from
-    pub fn reads(&self, key: &str) -> bool {
+    pub fn reads_plugins_from(&self, key: &str) -> bool {
         self.style.lists.keys().contains(&key)
     }
 
@@ -127,7 +125,7 @@ impl KongConf {
 
     /// `lua_package_path` without our entries; Kong's default when the file has none.
     pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
-        managed_path.without(
+        managed_path.strip_from(
             &self
                 .get("lua_package_path")
                 .unwrap_or_else(|| self.style.lua_path.into()),

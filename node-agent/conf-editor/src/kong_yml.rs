@@ -109,7 +109,7 @@ impl KongYml {
 
     /// `lua_package_path` without our entries.
     pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
-        managed_path.without(&self.lua_path())
+        managed_path.strip_from(&self.lua_path())
     }
 
     fn lua_path(&self) -> String {

@@ -91,15 +91,14 @@ fn not_located(why: impl Into<String>, option: &str) -> Fault {
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_LOCATED`, `CONF_MISSING`.
-// RENAME: find_kong
-pub async fn kong(options: &KongSection) -> Result<Installation, Fault> {
+pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
     let known_prefix = find_prefix(options)?;
     let tree = known_prefix.as_deref().and_then(ProcessTree::of);
     let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
 
     let parent_commands = tree
         .iter()
-        .flat_map(|tree| process::commands_above(tree.master.pid));
+        .flat_map(|tree| process::ancestor_commands(tree.master.pid));
     let unit_start = unit.as_ref().and_then(StartCommand::of);
     let bin = find_executable(options, unit_start.as_ref())?;
     let is_from_title = unit_start.is_none() && options.conf.is_none();
@@ -167,7 +166,7 @@ fn find_prefix(options: &KongSection) -> Result<Option<PathBuf>, Fault> {
 fn ensure_files_exist(location: &KongLocation) -> Result<(), Fault> {
     let mut required = Vec::new();
     // A kong.conf in a default place may be missing: Kong reads it once the agent has created it.
-    if !locate::is_usual(&location.conf) {
+    if !locate::is_default_conf_path(&location.conf) {
         required.push(&location.conf);
     }
     required.extend(&location.nginx_conf);
@@ -228,7 +227,7 @@ fn may_start_prefix(unit: &Unit, prefix: Option<&Path>) -> bool {
         StartCommand::of(unit).and_then(|start| start.prefix),
         prefix,
     ) {
-        (Some(unit_prefix), Some(prefix)) => process::is_same(&unit_prefix, prefix),
+        (Some(unit_prefix), Some(prefix)) => process::is_same_path(&unit_prefix, prefix),
         _ => true,
     }
 }

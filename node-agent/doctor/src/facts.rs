@@ -64,14 +64,12 @@ pub struct Facts {
     pub shadowed: BTreeMap<String, PathBuf>,
     /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
     /// `None`: there was no trial.
-    // RENAME: load_failures
-    pub refused: Option<Vec<LoadFailure>>,
+    pub load_failures: Option<Vec<LoadFailure>>,
     /// Why there was no trial, or only a part of it.
     pub untested: Option<Failure>,
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
-    // RENAME: declarative_error
-    pub declarative: Option<Failure>,
+    pub declarative_error: Option<Failure>,
     /// Why the disk of the prefix has no room.
     pub disk_full: Option<String>,
     /// Why Kong's user cannot write the prefix.
@@ -91,14 +89,12 @@ pub struct Conf {
     /// The file itself; `None` for a kong.yml.
     pub text: Option<KongConf>,
     /// Plugins that only an overridden `lua_package_path` line leads to, each with that line's number.
-    // RENAME: overridden_path_lines
-    pub lost: BTreeMap<String, usize>,
+    pub overridden_path_lines: BTreeMap<String, usize>,
     pub lua_path: String,
     /// Whether the file is newer than `.kong_env`.
     pub is_newer_than_prepared: bool,
     /// Other configuration files that match the running settings where this one does not.
-    // RENAME: better_matches
-    pub others: Vec<PathBuf>,
+    pub better_matches: Vec<PathBuf>,
 }
 
 /// The result of `kong prepare` with this kong.conf in a scratch prefix.
@@ -119,11 +115,9 @@ pub struct PreparedConf {
     /// Whether Kong's master can read it.
     pub readable: bool,
     /// Entries that came from the `LUA_PATH` of the shell that rendered it.
-    // RENAME: leaked_lua_path
-    pub leaked: Vec<String>,
+    pub leaked_lua_path: Vec<String>,
     /// Kong's error when it renders this configuration again.
-    // RENAME: render_error
-    pub refused: Option<String>,
+    pub render_error: Option<String>,
 }
 
 /// The state of Kong's master.
@@ -185,15 +179,13 @@ pub struct RecentLuaErrors {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogMessages {
     /// Why Kong rejected the last reload.
-    // RENAME: reload_error
-    pub refused: Option<String>,
+    pub reload_error: Option<String>,
     /// An `[emerg]` of nginx, such as a port that is taken.
     pub emergency: Option<String>,
     /// An error in the `init_worker` phase.
     pub worker_init: Option<String>,
     /// Why Kong could not rebuild its plugins iterator, and so ignores changed configurations.
-    // RENAME: stale_iterator
-    pub stale: Option<String>,
+    pub stale_iterator: Option<String>,
     /// The last Lua error at run time.
     pub runtime: Option<String>,
 }
@@ -217,8 +209,7 @@ pub struct PluginFiles {
     /// An installed plugin with a similar name.
     pub similar_name: Option<SimilarName>,
     /// Files and folders that the workers may not read or enter.
-    // RENAME: unreadable
-    pub closed: Vec<PathBuf>,
+    pub unreadable: Vec<PathBuf>,
     /// The user that the workers run as.
     pub reader: u32,
     /// Set if the files do not match the digest in their path.
@@ -231,8 +222,7 @@ pub struct PluginFiles {
 pub struct SimilarName {
     pub name: String,
     /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
-    // RENAME: is_same_plugin
-    pub same: bool,
+    pub is_same_plugin: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -264,8 +254,7 @@ pub struct LoadFailure {
 #[derive(Clone, Debug, Default)]
 pub struct Database {
     /// Whether Kong uses a database.
-    // RENAME: is_used
-    pub used: bool,
+    pub is_used: bool,
     /// The result of `kong migrations list`, if it failed or migrations are left to run.
     pub trouble: Option<Failure>,
     /// Names of plugins in use, if they were read without the Admin API.
@@ -348,15 +337,14 @@ impl Facts {
     }
 
     /// The key that lists the plugins, for messages.
-    // RENAME: plugins_key
-    pub fn key(&self) -> &'static str {
-        self.dialect.key()
+    pub fn plugins_key(&self) -> &'static str {
+        self.dialect.plugins_key()
     }
 
     /// The plugin list that the running Kong reports, in the form of `plugins`.
     pub fn running_plugin_list(&self) -> Option<Vec<String>> {
         let mut names = self.root()?.configured_plugins.clone()?;
-        if self.key() == "custom_plugins" {
+        if self.plugins_key() == "custom_plugins" {
             // Kong always loads its bundled plugins.
             names.insert(0, "bundled".into());
         }
@@ -395,8 +383,7 @@ impl Facts {
     }
 
     /// The advice to give a setting this value, and to load it.
-    // RENAME: advise_setting
-    pub fn set(&self, key: &str, value: &str) -> String {
+    pub fn advise_setting(&self, key: &str, value: &str) -> String {
         let how = match self.conf_source {
             ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
             ConfSource::Both | ConfSource::Environment => {
@@ -423,7 +410,7 @@ impl Facts {
     pub fn flags(&self) -> String {
         let mut flags = self.conf_flag();
         // For a version of Kong without a prepared configuration, the file itself sets the prefix.
-        if self.dialect.prepared.is_some() {
+        if self.dialect.prepared_file.is_some() {
             flags += &format!(" -p {}", self.prefix.display());
         }
         flags.trim_start().to_owned()
@@ -431,7 +418,7 @@ impl Facts {
 
     /// The command that makes Kong load kong.conf.
     pub fn load_command(&self) -> String {
-        match self.dialect.takes {
+        match self.dialect.reload_method {
             _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
             _ if self.conf_source == ConfSource::Environment => {
                 "start Kong or its container again".into()
@@ -445,7 +432,7 @@ impl Facts {
 
     /// The command that reloads Kong without reading kong.conf.
     pub fn reload_command(&self) -> String {
-        match self.dialect.prepared {
+        match self.dialect.prepared_file {
             Some(_) => format!("kong reload -p {}", self.prefix.display()),
             None => format!("kong reload {}", self.flags()),
         }

@@ -98,10 +98,10 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     read_logs(&mut facts, location, env, tree.as_ref());
 
     let config_home = match file {
-        Ok(file) => Some(ConfigHome::of(|key| file.conf.get(key))),
+        Ok(file) => Some(ConfigHome::from_settings(|key| file.conf.get(key))),
         Err(_) => env.map(KongEnv::home),
     };
-    facts.database.used = config_home == Some(ConfigHome::Database);
+    facts.database.is_used = config_home == Some(ConfigHome::Database);
 
     let worker_user = plugins::find_worker_user(tree.as_ref(), &cli.identity, &facts, env);
     if let Ok(file) = file
@@ -153,10 +153,10 @@ pub(super) fn prepared_env(
     file: Result<&ConfFile, &Failure>,
     facts: &Facts,
 ) -> Result<KongEnv, Failure> {
-    match (facts.dialect.prepared, file) {
+    match (facts.dialect.prepared_file, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
         // This version of Kong prepares nothing: nginx reads the node's own file.
-        (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect.clone()),
+        (None, Ok(file)) => KongEnv::from_legacy_conf(file, &facts.prefix, facts.dialect.clone()),
         (None, Err(error)) => Err(error.clone()),
     }
 }
@@ -193,7 +193,7 @@ fn describe_conf(
     Conf {
         lua_path,
         is_newer_than_prepared,
-        others,
+        better_matches: others,
         ..Conf::default()
     }
     .with_text(&file.conf, lines)
@@ -233,7 +233,7 @@ fn find_better_matches(
     let siblings = siblings
         .into_iter()
         .filter(|p| p.extension().is_some_and(|e| e == "conf"));
-    let mut candidates: Vec<PathBuf> = siblings.chain(locate::usual_confs()).collect();
+    let mut candidates: Vec<PathBuf> = siblings.chain(locate::default_conf_paths()).collect();
     candidates.sort();
     candidates.dedup();
     let real_path = std::fs::canonicalize(path).ok();
@@ -270,7 +270,7 @@ fn find_contradicted_keys(values: &BTreeMap<String, String>, env: &KongEnv) -> B
 }
 
 fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
-    let leaked = kong_env::stray_lua_path(&facts.prefix, env.lua_path());
+    let leaked = kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path());
     let master_user = facts.processes.user;
     let is_down = facts.processes.state == State::Down;
     PreparedConf {
@@ -280,14 +280,14 @@ fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
         readable: is_down
             || master_user == 0
             || master_user == env.owner.0
-            || facts.dialect.prepared.is_none()
+            || facts.dialect.prepared_file.is_none()
             || plugins::has_permission(
                 master_user,
                 READ,
                 &KongEnv::path(&facts.prefix, &facts.dialect),
             ),
-        leaked,
-        refused: None,
+        leaked_lua_path: leaked,
+        render_error: None,
     }
 }
 
@@ -388,7 +388,7 @@ async fn find_uses(
     };
     let listed = facts
         .conf()
-        .map(|conf| facts.dialect.expanded(&conf.names))
+        .map(|conf| facts.dialect.expand_bundled(&conf.names))
         .unwrap_or_default();
 
     for name in facts.in_use().into_iter().flatten() {

@@ -28,7 +28,7 @@ use serde::Serialize;
 
 use facts::ConfSource;
 pub use facts::Facts;
-pub use passed::passed;
+pub use passed::list_passed_checks;
 
 /// How bad a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -223,7 +223,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             finding.drop_repair();
         }
     }
-    if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {
+    if facts.dialect.reload_method == ReloadMethod::Restart && facts.is_running() {
         for finding in findings
             .iter_mut()
             .filter(|f| f.repair.as_ref().is_some_and(Repair::loads))

@@ -1,7 +1,7 @@
 //! Reads kong.conf line by line as a person would, so that the checks can compare that with what Kong
 //! reads. For example, Kong cuts a value at any `#`, while a person sees no comment in `summer#26`.
 
-use kctl_conf_editor::kong_conf::names_meant;
+use kctl_conf_editor::kong_conf::intended_names;
 
 /// A `key = value` or `[section]` line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Line {
 
 impl Line {
     pub fn names(&self) -> Vec<String> {
-        names_meant(&self.value)
+        intended_names(&self.value)
     }
 
     /// The whole value, if it has a `#` that is not meant as a comment.

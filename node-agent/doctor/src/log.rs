@@ -17,10 +17,10 @@ pub fn read(paths: &[PathBuf]) -> LogMessages {
         .iter()
         .map(|path| parse(&error_log::tail(path, TAIL_BYTES).0))
     {
-        merged.refused = merged.refused.or(messages.refused);
+        merged.reload_error = merged.reload_error.or(messages.reload_error);
         merged.emergency = merged.emergency.or(messages.emergency);
         merged.worker_init = merged.worker_init.or(messages.worker_init);
-        merged.stale = merged.stale.or(messages.stale);
+        merged.stale_iterator = merged.stale_iterator.or(messages.stale_iterator);
         merged.runtime = merged.runtime.or(messages.runtime);
     }
     merged
@@ -42,15 +42,15 @@ fn parse(text: &str) -> LogMessages {
 
         if error_log::starts_workers(entry) {
             messages = LogMessages::default();
-        } else if entry.of_process() == Some("reconfiguring") {
-            messages.refused = None;
+        } else if entry.process_message() == Some("reconfiguring") {
+            messages.reload_error = None;
             messages.emergency = None;
             reloading_pid = Some(entry.pid);
-        } else if !is_of_old_worker && let Some(why) = error_log::stale_iterator(entry) {
-            messages.stale = Some(why);
+        } else if !is_of_old_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
+            messages.stale_iterator = Some(why);
         } else {
-            match error_log::finding(entry) {
-                Some(LoggedError::InitFailed(error)) => messages.refused = Some(error),
+            match error_log::classify_error(entry) {
+                Some(LoggedError::InitFailed(error)) => messages.reload_error = Some(error),
                 Some(LoggedError::Emergency(_))
                     if has_notices && Some(entry.pid) != reloading_pid => {}
                 // nginx retries the bind several times; keep the first message.
@@ -88,7 +88,7 @@ fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
 /// Parses `start worker process 7`, and the same about the privileged agent.
 fn started_pid(entry: &Entry<'_>) -> Option<i32> {
     let (_, pid) = entry
-        .of_process()?
+        .process_message()?
         .strip_prefix("start ")?
         .split_once(" process ")?;
     pid.parse().ok()
@@ -111,7 +111,10 @@ mod tests {
     fn messages_before_the_last_successful_load_are_ignored() {
         let refused =
             Some("error building initial plugins: x plugin is in use but not enabled".to_owned());
-        assert_eq!(parse(&format!("{STARTED}{HUP}{REFUSED}")).refused, refused);
+        assert_eq!(
+            parse(&format!("{STARTED}{HUP}{REFUSED}")).reload_error,
+            refused
+        );
         assert_eq!(
             parse(&format!("{HUP}{REFUSED}{HUP}{STARTED}")),
             LogMessages::default()
@@ -129,10 +132,10 @@ mod tests {
         // A rejected reload keeps earlier messages, and a successful one clears them.
         let messages = parse(&format!("{STARTED}{STALE}{HUP}{REFUSED}"));
         assert_eq!(
-            messages.stale.as_deref(),
+            messages.stale_iterator.as_deref(),
             Some("x plugin is in use but not enabled")
         );
-        assert_eq!(messages.refused, refused);
+        assert_eq!(messages.reload_error, refused);
         assert_eq!(
             parse(&format!("{STARTED}{STALE}{HUP}{STARTED}")),
             LogMessages::default()

@@ -60,7 +60,7 @@ pub fn difference(facts: &Facts) -> Difference {
         .rendered()
         .map(|rendered| rendered.differing.clone())
         .unwrap_or_default();
-    let expanded = |names: &[String]| facts.dialect.expanded(names);
+    let expanded = |names: &[String]| facts.dialect.expand_bundled(names);
     let (contradicted, added) = differing
         .into_iter()
         .partition(|key| conf.values.contains_key(key));
@@ -82,7 +82,7 @@ pub fn origin(facts: &Facts) -> Origin {
         written != facts.prefix && facts.prepared().is_some() && !facts.prefix.ends_with(&written)
     });
     if names_other_prefix {
-        return Origin::OtherConf(conf.others.first().cloned());
+        return Origin::OtherConf(conf.better_matches.first().cloned());
     }
 
     let keys = difference.keys();
@@ -97,7 +97,7 @@ pub fn origin(facts: &Facts) -> Origin {
     }
 
     let has_many_differences = difference.contradicted.len() >= OTHER_FILE_THRESHOLD;
-    let better_match = conf.others.first().cloned();
+    let better_match = conf.better_matches.first().cloned();
     // A later edit explains the difference, unless the evidence for another file is strong.
     if conf.is_newer_than_prepared {
         return if has_many_differences && better_match.is_some() {
@@ -143,7 +143,7 @@ pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
     };
     if facts
         .prepared()
-        .is_some_and(|prepared| prepared.refused.is_some())
+        .is_some_and(|prepared| prepared.render_error.is_some())
     {
         keys.retain(|key| !key.starts_with("nginx_") || key.ends_with("_processes"));
     }

@@ -46,8 +46,7 @@ const WORKERS: &[Code] = &[
 ];
 
 /// One sentence for each check that passed.
-// RENAME: list_passed_checks
-pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+pub fn list_passed_checks(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = describe_configuration(facts, findings);
     sentences.extend(describe_plugins(facts, findings));
     sentences.extend(describe_runtime(facts, findings));
@@ -79,7 +78,8 @@ fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 
 fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    let has_loaded = facts.refused.as_ref().is_some_and(Vec::is_empty) && facts.untested.is_none();
+    let has_loaded =
+        facts.load_failures.as_ref().is_some_and(Vec::is_empty) && facts.untested.is_none();
     if let Some(conf) = facts.conf()
         && has_loaded
         && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])
@@ -123,7 +123,7 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let mut sentences = Vec::new();
     // The database is checked right before the scratch Kong runs.
-    let was_database_checked = facts.database.used && facts.refused.is_some();
+    let was_database_checked = facts.database.is_used && facts.load_failures.is_some();
     if was_database_checked
         && has_none(findings, DATABASE)
         && has_none(

@@ -23,7 +23,7 @@ use kctl_node_agent::gateway::conf::rendered;
 use kctl_node_agent::gateway::installation::cli::Cli;
 use kctl_node_agent::gateway::installation::migrations::{Migrations, custom_plugins};
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig, Limits};
-use kctl_node_agent::gateway::logs::subject::subject;
+use kctl_node_agent::gateway::logs::subject::find_plugin_name;
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
 use kctl_node_agent::guarded::{self, Place};
@@ -75,7 +75,7 @@ pub async fn repair(
         return Ok(Vec::new());
     }
 
-    repairer.kong().keeps_template().await?;
+    repairer.kong().check_keeps_template().await?;
     let mut new_text = repairer.edit_conf(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
     let mut left_out = Vec::new();
@@ -127,7 +127,7 @@ fn give_prefix(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     directory.give_to(owner)?;
     for entry in directory.entries()? {
         let name = entry.name().to_string_lossy();
-        let is_kongs = rendered::is_kongs(&name)
+        let is_kongs = rendered::is_rendered_by_kong(&name)
             || [".kong_", "kong.", ".ca_combined"]
                 .iter()
                 .any(|start| name.starts_with(start));
@@ -169,8 +169,8 @@ impl<'a> Repairer<'a> {
     fn new(location: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
         let file = ConfFile::read(&location.conf, facts.dialect.grammar)?;
         let cli = location.cli(&facts.prefix);
-        cli.check_reads(&location.conf)?;
-        file.check_open_to(|| cli.identity.clone())?;
+        cli.check_can_read(&location.conf)?;
+        file.check_readable_by(|| cli.identity.clone())?;
         let env = prepared_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
         let environment = env
@@ -262,7 +262,7 @@ impl<'a> Repairer<'a> {
     /// The file without the plugin that Kong rejects, if the node never had it and nothing uses it. Such a plugin comes
     /// from a line that Kong ignored until now.
     fn drop_new_missing_plugin(&self, text: &[u8], failure: &Failure) -> Option<Vec<u8>> {
-        let name = subject(&failure.message)?;
+        let name = find_plugin_name(&failure.message)?;
         let conf = NodeConf::parse(text, self.facts.dialect.grammar).ok()?;
         let was_listed = self.facts.is_in_conf(&name)
             || self
@@ -281,7 +281,7 @@ impl<'a> Repairer<'a> {
     }
 
     async fn test_load(&self, text: &[u8]) -> Result<(), Failure> {
-        if self.facts.dialect.trials == PreflightSupport::None {
+        if self.facts.dialect.preflight_support == PreflightSupport::None {
             return Ok(());
         }
         match boot_scratch_kong(
@@ -295,7 +295,7 @@ impl<'a> Repairer<'a> {
         {
             // `init_worker` may need the database, which a scratch Kong does not have.
             Err(failure)
-                if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used =>
+                if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.is_used =>
             {
                 Ok(())
             }
@@ -318,7 +318,7 @@ impl<'a> Repairer<'a> {
             starts_kong: false,
             server_env: Default::default(),
         };
-        Kong::beside(
+        Kong::without_cleanup(
             config,
             Limits {
                 command: self.location.limit,
@@ -331,7 +331,7 @@ impl<'a> Repairer<'a> {
     async fn load(&self, text: &[u8]) -> Result<(), Failure> {
         let backup_dir = choose_backup_dir()?;
         if text != self.file.text {
-            self.file.replace_keeping(text, &backup_dir)?;
+            self.file.replace_with_backup(text, &backup_dir)?;
         }
 
         let kong = self.kong();
@@ -339,7 +339,7 @@ impl<'a> Repairer<'a> {
             // Starting Kong also prepares it.
             return Ok(());
         }
-        let Err(failure) = kong.load(&self.environment).await else {
+        let Err(failure) = kong.reload_current_conf(&self.environment).await else {
             self.wait_for_old_workers().await;
             return Ok(());
         };
@@ -364,8 +364,8 @@ impl<'a> Repairer<'a> {
     /// Restores the previous kong.conf after Kong has rejected the new one.
     async fn restore_conf(&self, kong: &Kong, backup_dir: &Path) -> Result<(), Failure> {
         let current = ConfFile::read(&self.location.conf, self.facts.dialect.grammar)?;
-        current.replace_keeping(&self.file.text, backup_dir)?;
-        match self.facts.dialect.takes {
+        current.replace_with_backup(&self.file.text, backup_dir)?;
+        match self.facts.dialect.reload_method {
             ReloadMethod::Reload => kong.prepare_prefix(&self.environment).await,
             // After a failed restart no Kong runs.
             ReloadMethod::Restart => {

@@ -28,7 +28,7 @@ pub fn find_similar<'a>(
     if let Some(name) = other_spelling {
         return Some(SimilarName {
             name: (*name).clone(),
-            same: true,
+            is_same_plugin: true,
         });
     }
 
@@ -44,7 +44,7 @@ pub fn find_similar<'a>(
         .min()?;
     Some(SimilarName {
         name: closest.clone(),
-        same: false,
+        is_same_plugin: false,
     })
 }
 
@@ -114,14 +114,14 @@ mod tests {
                 find_similar(written, &names),
                 Some(SimilarName {
                     name: name.into(),
-                    same
+                    is_same_plugin: same
                 }),
                 "{written}"
             );
         }
         for written in ["ghost", "ack", "kong-plugin-other", "stamp", "stamp-2"] {
             assert_ne!(
-                find_similar(written, &names).map(|a| a.same),
+                find_similar(written, &names).map(|a| a.is_same_plugin),
                 Some(true),
                 "{written}"
             );

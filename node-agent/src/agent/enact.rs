@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::{Agent, IDLE_INTERVAL, is_transient, send_if_changed};
 use crate::gateway::{EnactError, Intent, WantedPlugins};
 use crate::ledger::LedgerState;
-use crate::packages::Links;
+use crate::packages::LinkTargets;
 use crate::reconcile::{NodeObservation, purpose};
 use crate::status;
 
@@ -167,9 +167,14 @@ impl Agent {
 
         self.ledger.update("ledger.arranged", |record| {
             let next_start = &mut record.next_start;
-            next_start.arranged(plugin, grant, &wanted, &mut record.attempts);
+            next_start.record_arranged(plugin, grant, &wanted, &mut record.attempts);
             if let Some(spec) = spec {
-                next_start.arranged_changes(spec, &record.proven, &wanted, &mut record.attempts);
+                next_start.record_arranged_changes(
+                    spec,
+                    &record.proven,
+                    &wanted,
+                    &mut record.attempts,
+                );
             }
             record.proven = wanted;
             // The fix replaces what a rollback would have restored.
@@ -212,7 +217,7 @@ impl Agent {
         wanted.link_dir = match self.find_reusable_link_dir(&wanted, observed) {
             Some(link_dir) => Some(link_dir),
             None => self
-                .link(&wanted, Links::Placed)
+                .link(&wanted, LinkTargets::Placed)
                 .map_err(EnactError::Waiting)?,
         };
         Ok(wanted)
@@ -259,11 +264,11 @@ impl Agent {
     pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let before = self.ledger.record().proven.clone();
         let outcome = match observed.repairs_stopped {
-            Some(_) => self.gateway.proven(&before).await,
+            Some(_) => self.gateway.prove_running(&before).await,
             None => self.gateway.roll_back(&before, &|_| {}).await,
         };
         self.ledger
-            .remember(|record| record.attempts.rollback_obstacle = outcome.clone().err());
+            .update_in_memory(|record| record.attempts.rollback_obstacle = outcome.clone().err());
         let Err(why) = outcome else {
             return self
                 .ledger
@@ -277,7 +282,7 @@ impl Agent {
         // The plugins of the unproven reload wait, and so do the operations that the rollback holds up.
         for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
             if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
-                self.ledger.remember(|record| {
+                self.ledger.update_in_memory(|record| {
                     record
                         .attempts
                         .note_obstacle(plugin, wanted.grant, why.clone())
@@ -291,8 +296,8 @@ impl Agent {
     /// one, the running configuration is linked to the agent's own copies, so that a rollback still finds its files.
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
-        if self.packages.replaces(wanted, &before) {
-            let link_dir_of_copies = self.link(&before, Links::Kept)?;
+        if self.packages.replaces_loaded_files(wanted, &before) {
+            let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
             self.ledger.update("ledger.kept", |record| {
                 record.proven.link_dir = link_dir_of_copies
             });
@@ -403,6 +408,6 @@ fn record_ownership(
     let is_newly_managed = record.managed.insert(plugin.clone());
     let is_takeover = is_newly_managed && is_listed;
     if let Some(spec) = spec_of(spec, plugin) {
-        record.takeovers.changing(plugin, spec, is_takeover);
+        record.takeovers.record_change(plugin, spec, is_takeover);
     }
 }

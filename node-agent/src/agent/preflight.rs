@@ -14,7 +14,7 @@ use crate::action::join_names;
 use crate::attempts::Attempts;
 use crate::gateway::scratch::preflight;
 use crate::gateway::{ConfigCheck, ConfigChecks, Preflight, WantedPlugins};
-use crate::packages::Links;
+use crate::packages::LinkTargets;
 use crate::reconcile::{NodeObservation, purpose};
 
 impl Agent {
@@ -46,7 +46,7 @@ impl Agent {
 
         match outcome {
             // Not durable: after a power loss the preflight runs again.
-            Ok(check) => self.ledger.remember(|record| {
+            Ok(check) => self.ledger.update_in_memory(|record| {
                 if observed.proof_holds {
                     pass_running_releases(&mut record.attempts, plugins, spec, observed);
                 }
@@ -57,7 +57,7 @@ impl Agent {
             Err(failure) => {
                 let mut is_final = false;
                 self.ledger.update("ledger.failed", |record| {
-                    is_final = record.attempts.reject(plugins, &failure)
+                    is_final = record.attempts.record_failed_preflight(plugins, &failure)
                 });
                 let outcome = if is_final {
                     "failed"
@@ -78,7 +78,7 @@ impl Agent {
         spec: Option<&NodeSpec>,
         observed: &NodeObservation,
     ) -> Result<PreflightCheck, Failure> {
-        wanted.link_dir = self.link(wanted, Links::Tried)?;
+        wanted.link_dir = self.link(wanted, LinkTargets::Preflight)?;
         let checks = spec
             .map(|spec| select_config_checks(plugins, wanted, spec))
             .unwrap_or_default();

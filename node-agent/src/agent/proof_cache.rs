@@ -79,7 +79,7 @@ impl ProofCache {
             self.last_proof = None;
         }
         if kong.has_unusable_server || self.last_proof.as_ref() != Some(&needed_proof) {
-            let proof = gateway.proven(proven).await;
+            let proof = gateway.prove_running(proven).await;
             proof.inspect_err(
                 |failure| tracing::debug!(%failure, "the earlier proof no longer holds"),
             )?;

@@ -123,7 +123,7 @@ impl ArtifactSource for Fallback {
         match self.artifacts.get(digest) {
             Some(Artifact::Lua(artifact)) => Ok(artifact.clone()),
             Some(Artifact::Go(plugin, dir)) => {
-                build_go_artifact(dir, plugin, temporary).map_err(super::fault)
+                build_go_artifact(dir, plugin, temporary).map_err(super::to_fault)
             }
             None => Err(Fault::new(
                 Code::ARTIFACT_NOT_FOUND,

@@ -85,7 +85,7 @@ impl Files<'_> {
                             .packages
                             .stage(plugin, release, bytes, self.lua_path)
                             .await;
-                        return staged.map_err(super::fault);
+                        return staged.map_err(super::to_fault);
                     }
                     Ok(Err(fault)) => why = fault.to_string(),
                     Err(_) => why = format!("no answer within {FETCH_TIMEOUT:?}"),

@@ -19,13 +19,13 @@ impl Obstacle {
     /// Classifies a failed test of the plugins. If the gate had to guess Kong's user, the test may
     /// fail where Kong would not, so Kong may try.
     pub(super) fn from_test_failure(failure: Failure, identity: &Identity) -> Self {
-        match identity.doubt() {
+        match identity.guess_note() {
             Some(doubt) => Failure {
                 message: format!("{doubt}, and as that user: {}", failure.message),
                 ..failure
             }
             .into(),
-            None => Self::from_file_fault(super::fault(failure)),
+            None => Self::from_file_fault(super::to_fault(failure)),
         }
     }
 
@@ -57,6 +57,6 @@ impl From<Fault> for Obstacle {
 
 impl From<Failure> for Obstacle {
     fn from(failure: Failure) -> Self {
-        Self::Other(super::fault(failure))
+        Self::Other(super::to_fault(failure))
     }
 }

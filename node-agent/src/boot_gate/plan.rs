@@ -66,8 +66,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, conf_plugins: &[String]) -> B
 }
 
 /// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not try the plugins one by one.
-// RENAME: record_arranged
-pub fn arranged(
+pub fn record_arranged(
     record: &mut LedgerState,
     spec: &NodeSpec,
     wanted: &WantedPlugins,
@@ -85,7 +84,7 @@ pub fn arranged(
 
     record
         .next_start
-        .arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
+        .record_arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
     record.proven = wanted.clone();
 }
 
@@ -183,7 +182,7 @@ mod tests {
 
         // A removed plugin stays while Kong's configuration uses it.
         let mut record_in_use = record.clone();
-        record_in_use.attempts.wait(
+        record_in_use.attempts.retry_later(
             &name("gone"),
             grant,
             Failure::new(Code::IN_USE_NOT_ENABLED, "used"),

@@ -147,7 +147,7 @@ pub(super) async fn look_up_spec(
 /// `AGENT_RUNNING`, `STATE_DIR`, and why the control plane rejects the token or the node.
 pub async fn enroll(config: &Config) -> Result<(), Fault> {
     let kong_config = config.kong()?;
-    let _prefix_lock = DirectoryLock::on(&[&kong_config.prefix])?;
+    let _prefix_lock = DirectoryLock::acquire(&[&kong_config.prefix])?;
     let mut ledger = Ledger::lock(config)?;
     let certificates = Certificates::open(config, ledger.durable_nonce(), Arc::new(Tcp)).await?;
 
@@ -202,7 +202,7 @@ async fn register(
     let join_failure = joined.as_ref().err().cloned();
     // Go on without a certificate, because Kong must be able to start without the control plane.
     let certificates =
-        joined.or_else(|_| Certificates::given(config.node.clone(), Material::default()));
+        joined.or_else(|_| Certificates::from_material(config.node.clone(), Material::default()));
 
     let mut sources = Vec::new();
     let outcome = match certificates {
@@ -229,7 +229,7 @@ async fn receive_spec(
     sources: &mut Vec<Box<dyn ArtifactSource>>,
 ) -> Result<(), NoSpecReason> {
     let (dialer, members) = certificates
-        .reach(config)
+        .dialer_and_members(config)
         .map_err(NoSpecReason::CannotAsk)?;
     let (current, session_member) =
         watch::channel(CurrentMember::configured(&members.configured(0)));
@@ -264,7 +264,7 @@ async fn receive_spec(
         lease,
         current,
         rejection,
-        packages: Packages::beside(&config.lua_dir),
+        packages: Packages::read_only(&config.lua_dir),
         references: None,
         configs: None,
     };

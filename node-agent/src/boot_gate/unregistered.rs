@@ -48,12 +48,12 @@ struct SpecAnswer {
 
 /// All members that the node knows.
 pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
-    let stored = Certificates::stored(config)?;
+    let stored = Certificates::load(config)?;
     let has_own_certificate = stored
         .keys()
         .holder()
-        .is_some_and(|holder| holder.fits(&identity.nonce));
-    let token = certificates::token(config)?;
+        .is_some_and(|holder| holder.is_valid_for_nonce(&identity.nonce));
+    let token = certificates::read_join_token(config)?;
 
     // Without a usable certificate, the node recognizes the members by the token's pin.
     let certificates = match &token {
@@ -66,7 +66,7 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
                 always: true,
                 ..Material::default()
             };
-            Certificates::given(config.node.clone(), material)?
+            Certificates::from_material(config.node.clone(), material)?
         }
         _ => stored,
     };
@@ -76,13 +76,13 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
         Some(token) if is_encrypted => token.to_string(),
         _ => String::new(),
     };
-    let (dialer, members) = certificates.reach(config)?;
+    let (dialer, members) = certificates.dialer_and_members(config)?;
 
     let request = pb::BootRequest {
         node: identity.node.clone(),
         group: identity.group.clone(),
         install_nonce: identity.nonce.clone(),
-        ephemeral: identity.ephemeral(&Packages::beside(&config.lua_dir), None),
+        ephemeral: identity.ephemeral(&Packages::read_only(&config.lua_dir), None),
         token,
         digest: String::new(),
     };

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_net::tls::JOIN_TOKEN;
+use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::process::{Pid, Signal, WaitOptions};
@@ -76,7 +76,7 @@ impl AgentProcess {
         }
         command.envs(Stream::ALL.map(|stream| (stream.variable(), directory.copy_of(stream))));
         if let Some(token) = &config.join_token {
-            command.env(JOIN_TOKEN, token);
+            command.env(JOIN_TOKEN_VAR, token);
         }
         // Signals from a terminal are for the supervisor, which decides when the agent ends.
         command.stdin(Stdio::null()).process_group(0);

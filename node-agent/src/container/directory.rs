@@ -72,7 +72,7 @@ impl Directory {
         // A running `run` holds the lock.
         candidates.find(|directory| {
             directory.agent_config().is_file()
-                && DirectoryLock::on(&[&directory.run_dir()]).is_err()
+                && DirectoryLock::acquire(&[&directory.run_dir()]).is_err()
         })
     }
 
@@ -82,7 +82,7 @@ impl Directory {
     /// `STATE_DIR`, `AGENT_RUNNING`.
     pub fn lock(&self) -> Result<DirectoryLock, Fault> {
         make_directories(&self.run_dir()).map_err(|error| write_fault(&self.0, &error))?;
-        DirectoryLock::on(&[&self.run_dir()]).map_err(|fault| fault.hint(HINT))
+        DirectoryLock::acquire(&[&self.run_dir()]).map_err(|fault| fault.hint(HINT))
     }
 
     /// Replaces a file. Only its owner can read it, because settings may be secrets.

@@ -11,7 +11,7 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 
-use crate::boot_gate::{Prepared, unregistered};
+use crate::boot_gate::{BootOutcome, unregistered};
 use crate::config::Config;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
@@ -19,7 +19,7 @@ use crate::gateway::identity::Identity;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::entry;
 use crate::gateway::logs::kong_messages::{self, quote};
-use crate::gateway::logs::subject::subject;
+use crate::gateway::logs::subject::find_plugin_name;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING_PLUGIN_PHRASES: [&str; 2] = [
@@ -61,14 +61,15 @@ impl Stderr {
 
     fn missing_plugins(&self) -> BTreeSet<String> {
         self.lines_with(&MISSING_PLUGIN_PHRASES)
-            .filter_map(subject)
+            .filter_map(find_plugin_name)
             .collect()
     }
 
     /// Finds the plugin that Kong's last error is about.
     fn find_culprit(&self, plugins: &WantedPlugins) -> Option<Culprit> {
-        let message = kong_messages::sentence(&self.0);
-        let plugin = subject(&message).or_else(|| find_directive_owner(&message, plugins))?;
+        let message = kong_messages::extract_message(&self.0);
+        let plugin =
+            find_plugin_name(&message).or_else(|| find_directive_owner(&message, plugins))?;
         Some(Culprit { plugin, message })
     }
 }
@@ -90,7 +91,7 @@ fn find_directive_owner(message: &str, plugins: &WantedPlugins) -> Option<String
         .collect();
     let (plugin, _) = plugins.listed.iter().find(|(_, release)| {
         release
-            .sets()
+            .applied_nginx_settings()
             .any(|setting| directives.iter().any(|name| setting.key.ends_with(name)))
     })?;
     Some(plugin.to_string())
@@ -102,7 +103,7 @@ fn first_quoted(text: &str) -> Option<&str> {
 }
 
 /// Reports the failure if a plugin caused it. If the container may lack plugins, also logs that as its last line.
-pub async fn explain(config: &Config, prepared: &Prepared, stderr: &Stderr) {
+pub async fn explain(config: &Config, prepared: &BootOutcome, stderr: &Stderr) {
     if let Some(culprit) = stderr.find_culprit(&prepared.plugins) {
         report_culprit(config, prepared, stderr, culprit).await;
     }
@@ -111,7 +112,12 @@ pub async fn explain(config: &Config, prepared: &Prepared, stderr: &Stderr) {
     }
 }
 
-async fn report_culprit(config: &Config, prepared: &Prepared, stderr: &Stderr, culprit: Culprit) {
+async fn report_culprit(
+    config: &Config,
+    prepared: &BootOutcome,
+    stderr: &Stderr,
+    culprit: Culprit,
+) {
     let Culprit { plugin, message } = culprit;
     let release = prepared
         .plugins

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::kong_settings::KongSettings;
 use crate::gateway::installation::locate;
-use crate::gateway::process::start_command::TEMPLATE;
+use crate::gateway::process::start_command::TEMPLATE_OPTION;
 
 /// The names of the entrypoint in Kong's official images.
 pub const ENTRYPOINTS: [&str; 2] = ["docker-entrypoint.sh", "entrypoint.sh"];
@@ -58,7 +58,7 @@ impl Invocation {
             bin: (kong != "kong" && !args.is_empty()).then(|| kong.into()),
             conf: find_option(args, &["-c", "--conf"]),
             prefix: find_option(args, &["-p", "--prefix"]),
-            template: find_option(args, &[TEMPLATE]),
+            template: find_option(args, &[TEMPLATE_OPTION]),
         }
     }
 
@@ -89,7 +89,7 @@ impl Invocation {
         self.prefix
             .clone()
             .or(setting.map(PathBuf::from))
-            .unwrap_or_else(|| locate::PREFIX.into())
+            .unwrap_or_else(|| locate::DEFAULT_PREFIX.into())
     }
 }
 

@@ -18,7 +18,7 @@ use super::signals::Signals;
 use super::{output, supervisor};
 use crate::config::Config;
 use crate::gateway::kong::{Kong, Limits, LoadVerdict};
-use crate::gateway::logs::subject::subject;
+use crate::gateway::logs::subject::find_plugin_name;
 use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
 use crate::gateway::{WantedPlugins, process};
@@ -88,13 +88,13 @@ pub async fn fails_to_load(
 
     let mut environment = start_environment::own();
     environment.retain(|name, _| !settings.moved_variables().contains(name));
-    match Kong::beside(kong_config, Limits::default())
+    match Kong::without_cleanup(kong_config, Limits::default())
         .test_load(plugins, &environment)
         .await
     {
         LoadVerdict::Loads => false,
         LoadVerdict::Rejected(failure) | LoadVerdict::Untested(failure) => {
-            subject(&failure.message).is_some()
+            find_plugin_name(&failure.message).is_some()
         }
     }
 }

@@ -13,7 +13,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
-use crate::boot_gate::fault;
+use crate::boot_gate::to_fault;
 use crate::gateway::conf::effective;
 use crate::gateway::installation::locate;
 use crate::gateway::process::start_environment::Variables;
@@ -61,7 +61,7 @@ impl KongSettings {
     /// # Errors
     /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
-        let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(fault)?;
+        let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(to_fault)?;
         let mut moved: BTreeSet<String> = EDITED
             .into_iter()
             .map(effective::variable)
@@ -79,7 +79,7 @@ impl KongSettings {
             if EDITED.contains(&key.as_str()) {
                 // Kong accepts a list over several lines, as YAML's block scalars make them.
                 let line: String = value.lines().map(str::trim).collect();
-                conf = conf.with_value(&key, &line).map_err(fault)?;
+                conf = conf.with_value(&key, &line).map_err(to_fault)?;
             } else if may_be_changed_for_plugin(&key)
                 && let Ok(updated_conf) = conf.with_value(&key, value)
             {
@@ -123,7 +123,7 @@ impl KongSettings {
     /// # Errors
     /// Those of reading the file.
     pub fn start_variables(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
-        let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
+        let edited = KongConf::parse(&read(copy)?).map_err(to_fault)?;
         let mut keys = Vec::from(EDITED.map(str::to_owned));
         keys.extend(edited.own_nginx_keys());
         let has_servers = !edited.own_servers().is_empty();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_net::endpoint;
-use kctl_net::tls::{JOIN_TOKEN, Token};
+use kctl_net::tls::{JOIN_TOKEN_VAR, Token};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
@@ -79,7 +79,7 @@ impl Settings {
             DEFAULT_WAIT
         };
         let wait_variable = non_empty(variables, "KCTL_WAIT")
-            .map(config::duration)
+            .map(config::parse_duration)
             .transpose()
             .map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
         let wait = options.wait.or(wait_variable).unwrap_or(default_wait);
@@ -172,7 +172,8 @@ fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault>
         keys.insert("group".into(), group.into());
     }
     if let Some(after) = non_empty(variables, "KCTL_FORGET_AFTER") {
-        config::duration(after).map_err(|why| invalid(format!("KCTL_FORGET_AFTER: {why}")))?;
+        config::parse_duration(after)
+            .map_err(|why| invalid(format!("KCTL_FORGET_AFTER: {why}")))?;
         keys.insert("forget_after".into(), after.into());
     }
     if let Some(insecure) = non_empty(variables, "KCTL_INSECURE") {
@@ -222,7 +223,7 @@ fn take_join_token(
         .join_token
         .clone()
         .filter(|token| !token.trim().is_empty());
-    let from_variable = value_or_file(variables, JOIN_TOKEN)?;
+    let from_variable = value_or_file(variables, JOIN_TOKEN_VAR)?;
 
     match from_option.or(from_variable).or(from_file) {
         Some(token) => {

@@ -119,7 +119,7 @@ impl Supervisor {
         if let Some(goodbye) = self.goodbye.take() {
             drop(goodbye.await);
         }
-        scratch::sweep(&self.prefix);
+        scratch::remove_leftovers(&self.prefix);
 
         output::flush(&self.output).await;
         self.reap();

@@ -77,8 +77,7 @@ fn read_plan() -> Option<Plan> {
 ///
 /// # Errors
 /// The planned fault, once.
-// RENAME: fault_point
-pub fn pass(step: &'static str, point: &'static str) -> io::Result<()> {
+pub fn fault_point(step: &'static str, point: &'static str) -> io::Result<()> {
     if !cfg!(debug_assertions) {
         return Ok(());
     }
@@ -139,30 +138,25 @@ fn edit_undo_list(change: impl FnOnce(&mut Vec<Undo>)) {
 }
 
 /// The present content of a file that is about to be replaced.
-// RENAME: read_before_replacing
-pub fn former(path: &Path) -> Option<Vec<u8>> {
+pub fn read_before_replacing(path: &Path) -> Option<Vec<u8>> {
     let mut former = None;
     edit_undo_list(|_| former = fs::read(path).ok());
     former
 }
 
-// RENAME: record_creation
-pub fn created(path: &Path) {
+pub fn record_creation(path: &Path) {
     edit_undo_list(|unsynced| unsynced.push(Undo::Remove(path.to_owned())));
 }
 
-// RENAME: record_write
-pub fn written(path: &Path) {
+pub fn record_write(path: &Path) {
     edit_undo_list(|unsynced| unsynced.push(Undo::Truncate(path.to_owned())));
 }
 
-// RENAME: record_sync
-pub fn synced(path: &Path) {
+pub fn record_sync(path: &Path) {
     edit_undo_list(|unsynced| unsynced.retain(|u| !matches!(u, Undo::Truncate(p) if p == path)));
 }
 
-// RENAME: record_rename
-pub fn renamed(from: &Path, to: &Path, former: Option<Vec<u8>>) {
+pub fn record_rename(from: &Path, to: &Path, former: Option<Vec<u8>>) {
     let undo = Undo::Rename {
         from: from.to_owned(),
         to: to.to_owned(),
@@ -172,8 +166,7 @@ pub fn renamed(from: &Path, to: &Path, former: Option<Vec<u8>>) {
 }
 
 /// Records that the names in `directory` are durable now. The content of its files is not.
-// RENAME: record_directory_sync
-pub fn synced_directory(directory: &Path) {
+pub fn record_directory_sync(directory: &Path) {
     let is_in_directory = |path: &Path| path.parent() == Some(directory);
     edit_undo_list(|unsynced| {
         let (still_unsynced, now_durable): (Vec<_>, Vec<_>) = std::mem::take(unsynced)

@@ -60,11 +60,11 @@ pub async fn run(
             }
             Some(task) => {
                 // The counts of scans go on only while the task is the same.
-                let empty_report = EntityReport::of(task);
+                let empty_report = EntityReport::for_task(task);
                 let last_report = report
                     .borrow()
                     .clone()
-                    .filter(|r| r.is_of_same(&empty_report));
+                    .filter(|r| r.is_for_same_task(&empty_report));
                 let mut next_report = last_report.unwrap_or(empty_report);
                 let round_start = Instant::now();
                 next_report.waiting = worker.run_round(task, &mut next_report).await.err();
@@ -108,17 +108,17 @@ impl EntityWorker {
         let found = self.gateway.scan(&task.plugin).await?;
         if !task.attach.is_empty() {
             let refused = self.attach(task, &found).await?;
-            report.late = self.gateway.late_planes().await?;
-            tally_attached(report, task, found, refused);
+            report.late = self.gateway.find_late_data_planes().await?;
+            record_attach_scan(report, task, found, refused);
             return Ok(());
         }
-        report.late = self.gateway.may_detach(&task.plugin, &found).await?;
+        report.late = self.gateway.check_can_detach(&task.plugin, &found).await?;
 
         // The ingress controller would re-create its entities. The scan still counts, so that a later step starts over.
         if !task.scan_only
             && let Some(advice) = ingress::Objects::of(&found).advice()
         {
-            tally(report, found, None);
+            record_scan(report, found, None);
             let message = format!(
                 "the ingress controller configures {}: {advice}",
                 task.plugin
@@ -126,18 +126,18 @@ impl EntityWorker {
             return Err(Failure::new(Code::DECLARED_IN_FILE, message));
         }
 
-        let unknown: Vec<_> = unknown(task, &found).cloned().collect();
+        let unknown: Vec<_> = unrecorded_entities(task, &found).cloned().collect();
         let saved = if unknown.is_empty() {
             None
         } else {
             Some(self.save(task, unknown).await?)
         };
-        for entity in found.iter().filter(|entity| is_due(task, entity)) {
+        for entity in found.iter().filter(|entity| may_delete(task, entity)) {
             ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
-        tally(report, found, saved);
+        record_scan(report, found, saved);
         Ok(())
     }
 
@@ -162,7 +162,7 @@ impl EntityWorker {
         found: &[Entity],
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let mut refused = BTreeMap::new();
-        let missing = missing(task, found);
+        let missing = missing_ids(task, found);
         if !missing.is_empty()
             && self
                 .fetched
@@ -180,7 +180,7 @@ impl EntityWorker {
 
         // Record what the data planes run before the first write, to tell later which ones are behind.
         if !missing.is_empty() {
-            self.gateway.remember_planes().await?;
+            self.gateway.record_data_planes().await?;
         }
 
         for id in missing {
@@ -217,22 +217,22 @@ fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
 }
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
-// RENAME: may_delete
-pub fn is_due(task: &EntityTask, entity: &Entity) -> bool {
+pub fn may_delete(task: &EntityTask, entity: &Entity) -> bool {
     task.delete.contains(&entity.id) || Mutant::DeleteByName.is_planted()
 }
 
 /// Entities that must be saved before the log can record them.
-// RENAME: unrecorded_entities
-pub fn unknown<'a>(task: &'a EntityTask, found: &'a [Entity]) -> impl Iterator<Item = &'a Entity> {
+pub fn unrecorded_entities<'a>(
+    task: &'a EntityTask,
+    found: &'a [Entity],
+) -> impl Iterator<Item = &'a Entity> {
     found
         .iter()
         .filter(|entity| !task.scan_only && !task.delete.contains(&entity.id))
 }
 
 /// Ids to re-create. An existing entity with such an id stays unchanged.
-// RENAME: missing_ids
-pub fn missing(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
+pub fn missing_ids(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
     let existing_ids: BTreeSet<_> = found.iter().map(|entity| entity.id.as_str()).collect();
     task.attach
         .iter()
@@ -242,8 +242,7 @@ pub fn missing(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
 }
 
 /// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds nothing is empty.
-// RENAME: record_scan
-pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
+pub fn record_scan(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
     report.scans += 1;
     report.empty_in_a_row = if found.is_empty() {
         report.empty_in_a_row + 1
@@ -261,17 +260,16 @@ pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest
 }
 
 /// Counts a complete scan. Entities re-created after it still count as missing: only the next scan can show them.
-// RENAME: record_attach_scan
-pub fn tally_attached(
+pub fn record_attach_scan(
     report: &mut EntityReport,
     task: &EntityTask,
     found: Vec<Entity>,
     refused: BTreeMap<String, Failure>,
 ) {
-    let is_complete = missing(task, &found)
+    let is_complete = missing_ids(task, &found)
         .iter()
         .all(|id| refused.contains_key(id));
-    tally(report, found, None);
+    record_scan(report, found, None);
     report.attached_in_a_row = if is_complete {
         report.attached_in_a_row + 1
     } else {

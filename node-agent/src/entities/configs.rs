@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
+use kctl_shared::configs::{ConfigReport, ConfigTask, is_declarative_file_error};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{Failure, NodeSpec};
 use tokio::sync::watch;
@@ -47,8 +47,7 @@ pub struct FinishedTask {
 
 /// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader has concluded the revision: it
 /// no longer writes the revision, and keeps reporting what Kong rejected. The leader may conclude from any later report.
-// RENAME: remaining_task
-pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
+pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
     match finished.filter(|finished| task.write && finished.task == *task) {
         Some(FinishedTask { refused, .. }) => ConfigTask {
             write: false,
@@ -60,15 +59,13 @@ pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTa
 }
 
 /// Whether the agent may overwrite Kong's entity `id`. `changed` has the ids that the revision changes.
-// RENAME: may_write
-pub fn is_due(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
+pub fn may_write(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
     task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
 }
 
 /// Whether the agent must first ask the leader if it still has the task. The leader may have given
 /// the task to another node although the lease lasts.
-// RENAME: must_confirm_task
-pub fn asks_first(writes: bool) -> bool {
+pub fn must_confirm_task(writes: bool) -> bool {
     writes && !Mutant::ConfigTaskUnconfirmed.is_planted()
 }
 
@@ -94,7 +91,7 @@ pub async fn run(
                 .borrow()
                 .clone()
                 .filter(|report| report.grant == task.grant);
-            let mut next_report = last_report.unwrap_or_else(|| ConfigReport::of(task));
+            let mut next_report = last_report.unwrap_or_else(|| ConfigReport::for_task(task));
             let outcome = worker.run_round(task, spec, &mut next_report).await;
             pause = choose_pause(&outcome, &next_report);
             next_report.waiting = outcome.err();
@@ -129,7 +126,7 @@ fn choose_pause(outcome: &Result<bool, Failure>, report: &ConfigReport) -> Durat
         Ok(true) => SHORT_PAUSE,
         Ok(false) if !report.late.is_empty() => RETRY_PAUSE,
         Ok(false) => IDLE_PAUSE,
-        Err(why) if is_about_file(&why.code) => FILE_RETRY_PAUSE,
+        Err(why) if is_declarative_file_error(&why.code) => FILE_RETRY_PAUSE,
         // Checking the lease costs no request, and a new agent gets its lease in a moment.
         Err(why) if why.code == Code::LEASE_LOST => SHORT_PAUSE,
         Err(_) => RETRY_PAUSE,

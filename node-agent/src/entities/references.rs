@@ -13,7 +13,7 @@ use kctl_shared::spec::{Entity, Failure};
 use tokio::sync::Semaphore;
 
 use crate::gateway::entities::ingress;
-use crate::gateway::{Gateway, POSTED};
+use crate::gateway::{Gateway, POSTED_CONFIG_NAME};
 
 /// Time limit for an answer; the control plane waits no longer.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(4);
@@ -64,8 +64,10 @@ impl References {
 
         let first_entities = &entities[..entities.len().min(MAX_ENTITIES)];
         let names = self.look_up_names(first_entities).await;
-        let declared_in = self.gateway.declared_in();
-        let is_in_file = declared_in.as_ref().is_some_and(|place| place != POSTED);
+        let declared_in = self.gateway.declarative_source();
+        let is_in_file = declared_in
+            .as_ref()
+            .is_some_and(|place| place != POSTED_CONFIG_NAME);
         pb::References {
             id: request.id,
             total: u32::try_from(entities.len()).unwrap_or(u32::MAX),
@@ -163,7 +165,7 @@ fn to_reference(
         attached_to: attached_to.collect(),
         entity: Some(entity.into()),
         tagged,
-        from_ingress: !is_in_file && ingress::owns(&body),
+        from_ingress: !is_in_file && ingress::is_from_controller(&body),
         delete_command: if is_in_file {
             String::new()
         } else {

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::proto::agent::save_entities_message::Part;
@@ -43,7 +43,7 @@ impl SavedEntities for LeaderClient {
             work: Some(self.entity_request(task)),
             size: bytes.len() as u64,
         };
-        let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
+        let chunks = chunks(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
         let parts: Vec<_> = std::iter::once(Part::Header(header))
             .chain(chunks)
             .collect();

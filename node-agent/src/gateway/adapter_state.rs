@@ -94,8 +94,7 @@ impl AdapterState {
     }
 
     /// The names that the edit in progress added or removed.
-    // RENAME: unproven_names
-    pub fn unproven(&self) -> BTreeSet<String> {
+    pub fn unproven_names(&self) -> BTreeSet<String> {
         self.pending
             .as_ref()
             .map(|edit| &edit.added | &edit.removed)
@@ -135,8 +134,7 @@ impl AdapterState {
     }
 
     /// When the agent last sent this master a HUP, in ticks since boot.
-    // RENAME: last_reload_ticks
-    pub fn reloaded(&self, tree: &ProcessTree) -> Option<u64> {
+    pub fn last_reload_ticks(&self, tree: &ProcessTree) -> Option<u64> {
         self.loads
             .last()
             .map(|load| load.sent)
@@ -167,8 +165,7 @@ impl AdapterState {
 
     /// The release of a plugin that this master was last proven to have loaded from `link_dir`. Workers that replaced
     /// dead ones since then have loaded the same.
-    // RENAME: loaded_release
-    pub fn loaded(
+    pub fn loaded_release(
         &self,
         plugin: &PluginName,
         link_dir: Option<&Path>,
@@ -266,8 +263,7 @@ impl AdapterStateFile {
         (guarded::read(&self.prepared).ok().as_ref() != Some(&bytes)).then_some(bytes)
     }
 
-    // RENAME: snapshot
-    pub fn memory(&self) -> AdapterState {
+    pub fn snapshot(&self) -> AdapterState {
         self.state.lock().clone()
     }
 
@@ -319,8 +315,7 @@ impl AdapterStateFile {
     }
 
     /// Records a HUP with this configuration before it is sent.
-    // RENAME: record_reload
-    pub fn sending(
+    pub fn record_reload(
         &self,
         tree: &ProcessTree,
         before: Option<PathBuf>,
@@ -351,8 +346,7 @@ impl AdapterStateFile {
     }
 
     /// Records a restart of Kong before it begins.
-    // RENAME: record_restart
-    pub fn restarting(&self) -> Result<(), Failure> {
+    pub fn record_restart(&self) -> Result<(), Failure> {
         self.update("kong.restarting", |state| {
             let boot = process::boot_id();
             if state.boot != boot {
@@ -370,13 +364,12 @@ impl AdapterStateFile {
     }
 
     /// Records that the running workers are proven to match `wanted`.
-    // RENAME: record_proof
-    pub fn proven(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
+    pub fn record_proof(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
         let proof = Proof {
             wanted: wanted.clone(),
             workers: tree.serving().collect(),
         };
-        let state = self.memory();
+        let state = self.snapshot();
         if state.proof.as_ref() == Some(&proof) && state.pending.is_none() && !state.restarting {
             return Ok(());
         }
@@ -401,8 +394,7 @@ impl AdapterStateFile {
     }
 
     /// Records that migrations are about to begin on this node, or that they are finished.
-    // RENAME: set_migrating
-    pub fn migrating(&self, migrating: bool) -> Result<(), Failure> {
+    pub fn set_migrating(&self, migrating: bool) -> Result<(), Failure> {
         self.update("kong.migrating", |state| state.migrating = migrating)
     }
 
@@ -508,10 +500,10 @@ mod tests {
         };
         record.record_intent(pending, None, None).unwrap();
         record
-            .sending(&first, None, None, Vec::new(), None)
+            .record_reload(&first, None, None, Vec::new(), None)
             .unwrap();
-        record.proven(&first, &wanted).unwrap();
-        let state = AdapterStateFile::open(dir.path()).memory();
+        record.record_proof(&first, &wanted).unwrap();
+        let state = AdapterStateFile::open(dir.path()).snapshot();
         assert_eq!(state.pending, None);
         assert!(state.covers(&wanted, &first));
         assert!(state.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
@@ -537,16 +529,23 @@ mod tests {
             listed,
             ..WantedPlugins::default()
         };
-        record.sending(&tree, None, None, Vec::new(), None).unwrap();
-        record.proven(&tree, &wanted).unwrap();
-        assert_eq!(record.memory().loaded(&plugin, None, &tree), Some(digest));
+        record
+            .record_reload(&tree, None, None, Vec::new(), None)
+            .unwrap();
+        record.record_proof(&tree, &wanted).unwrap();
+        assert_eq!(
+            record.snapshot().loaded_release(&plugin, None, &tree),
+            Some(digest)
+        );
         assert_eq!(
             record
-                .memory()
-                .loaded(&plugin, Some(Path::new("/g/2")), &tree),
+                .snapshot()
+                .loaded_release(&plugin, Some(Path::new("/g/2")), &tree),
             None
         );
-        record.sending(&tree, None, None, Vec::new(), None).unwrap();
-        assert_eq!(record.memory().loaded(&plugin, None, &tree), None);
+        record
+            .record_reload(&tree, None, None, Vec::new(), None)
+            .unwrap();
+        assert_eq!(record.snapshot().loaded_release(&plugin, None, &tree), None);
     }
 }

@@ -191,7 +191,7 @@ impl AdminApi {
                 .iter()
                 .position(|plugin| row["name"] == plugin.as_str())
             {
-                found[at].push(entity(id, row, workspace));
+                found[at].push(entity_from_row(id, row, workspace));
             }
         })
         .await?;
@@ -203,8 +203,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::entities`].
-    // RENAME: find_uses
-    pub async fn uses(
+    pub async fn find_uses(
         &self,
         plugins: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
@@ -406,8 +405,7 @@ fn check_id(id: &str) -> Result<(), Failure> {
     ))
 }
 
-// RENAME: entity_from_row
-pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
+pub(super) fn entity_from_row(id: &str, row: &Value, workspace: &str) -> Entity {
     let (scope, target) = format_scope(|kind| row[kind.as_str()]["id"].as_str());
     Entity {
         id: id.to_owned(),

@@ -62,8 +62,7 @@ struct LastMaster {
 
 /// The paths from which the identity of a Kong that is down is inferred.
 #[derive(Clone, Copy, Debug)]
-// RENAME: KongPaths
-pub struct Clues<'a> {
+pub struct KongPaths<'a> {
     pub bin: &'a Path,
     pub conf: &'a Path,
     pub prefix: &'a Path,
@@ -79,7 +78,7 @@ impl Identity {
         }
     }
 
-    pub fn find(clues: Clues<'_>, tree: Option<&ProcessTree>) -> Self {
+    pub fn find(clues: KongPaths<'_>, tree: Option<&ProcessTree>) -> Self {
         tree.map_or_else(|| Self::of_next_start(clues), Self::of_master)
     }
 
@@ -101,7 +100,7 @@ impl Identity {
         }
     }
 
-    fn of_next_start(clues: Clues<'_>) -> Self {
+    fn of_next_start(clues: KongPaths<'_>) -> Self {
         let last = clues.last_master();
         let last_unit = last
             .as_ref()
@@ -146,7 +145,7 @@ impl Identity {
         }
 
         let kong_variables = self.variables.clone().into_iter();
-        let own_variables = process::in_text(std::env::vars_os());
+        let own_variables = process::utf8_variables(std::env::vars_os());
         if self.source == Source::LastMaster {
             // This process wins, because the script that runs the boot gate may have newer values.
             kong_variables.chain(own_variables).collect()
@@ -157,8 +156,7 @@ impl Identity {
 
     /// Leaves out the variables that only root has. Kong's user can read the environment of every
     /// process that runs as that user.
-    // RENAME: without_root_variables
-    pub fn without_roots(&self, variables: &Variables) -> Variables {
+    pub fn without_root_variables(&self, variables: &Variables) -> Variables {
         let mut variables = variables.clone();
         if self.rights.drops_root() && !supervised::is_supervised() {
             variables.retain(|name, value| self.variables.get(name) == Some(value));
@@ -167,8 +165,7 @@ impl Identity {
     }
 
     /// The user of the workers under nginx's directive `user NAME [GROUP]`, or under Kong's default.
-    // RENAME: worker_rights
-    pub fn workers(&self, directive: Option<&str>) -> Rights {
+    pub fn worker_rights(&self, directive: Option<&str>) -> Rights {
         // Only a master that is root changes the user.
         if self.rights.user != 0 {
             return self.rights.clone();
@@ -184,8 +181,7 @@ impl Identity {
     }
 
     /// A note for error messages, if Kong's user is only a guess.
-    // RENAME: guess_note
-    pub fn doubt(&self) -> Option<String> {
+    pub fn guess_note(&self) -> Option<String> {
         (self.source == Source::Guess).then(|| {
             format!(
                 "kctl guessed from the owner of Kong's files that Kong runs as user {}",
@@ -203,10 +199,10 @@ fn unit_of(tree: &ProcessTree) -> Option<Unit> {
     })
 }
 
-impl Clues<'_> {
+impl KongPaths<'_> {
     fn last_master(&self) -> Option<LastMaster> {
         read_json::<LastMaster>(&self.state_dir.join(LAST_MASTER))
-            .filter(|last| process::is_same(&last.prefix, self.prefix))
+            .filter(|last| process::is_same_path(&last.prefix, self.prefix))
     }
 
     /// Finds the user and group of a file of Kong that is not the agent's. The owner of any of these
@@ -249,9 +245,8 @@ impl Clues<'_> {
 }
 
 impl KongConfig {
-    // RENAME: paths
-    pub fn clues(&self) -> Clues<'_> {
-        Clues {
+    pub fn paths(&self) -> KongPaths<'_> {
+        KongPaths {
             bin: &self.bin,
             conf: &self.conf,
             prefix: &self.prefix,
@@ -297,9 +292,9 @@ impl IdentityCache {
             return tree.map_or_else(Identity::own, Identity::of_master);
         }
 
-        let identity = Identity::find(config.clues(), tree);
+        let identity = Identity::find(config.paths(), tree);
         if let Some(tree) = tree {
-            config.clues().record_master(&identity, tree);
+            config.paths().record_master(&identity, tree);
         }
         identity
     }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
-use kctl_shared::spec::Shipped;
+use kctl_shared::spec::KongLibraries;
 use rustix::fs::Access;
 
 use super::conf::kong_env::changed_at;
@@ -84,8 +84,7 @@ impl Installation {
     }
 
     /// When its files, or a link on the way to them, last changed (ctime). Packages set an older mtime.
-    // RENAME: changed_at
-    pub fn changed(&self) -> SystemTime {
+    pub fn changed_at(&self) -> SystemTime {
         self.files()
             .filter_map(|file| last_change(&file))
             .max()
@@ -98,7 +97,7 @@ impl Installation {
     }
 
     /// The rocks and modules that this Kong ships. It finds its modules by the templates of `search_path`.
-    pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> Shipped {
+    pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> KongLibraries {
         let roots = modules::roots(search_path);
         let manifests = self.read_manifests(&roots);
         let rocks = manifests
@@ -115,7 +114,7 @@ impl Installation {
         }
 
         let modules_by_root: Vec<_> = roots.iter().map(|root| modules::list(root)).collect();
-        Shipped {
+        KongLibraries {
             modules: modules::select_shipped(&modules_by_root, &is_shipped_by_module, dialect),
             rocks,
         }

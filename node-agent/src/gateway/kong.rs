@@ -102,7 +102,7 @@ impl Default for Limits {
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
 
-            scratch_memory: preflight::MEMORY,
+            scratch_memory: preflight::SCRATCH_KONG_MEMORY,
         }
     }
 }
@@ -154,14 +154,13 @@ impl Kong {
     }
 
     pub fn with_limits(config: KongConfig, limits: Limits) -> Self {
-        scratch::sweep(&config.prefix);
-        file::sweep(&config.conf);
-        Self::beside(config, limits)
+        scratch::remove_leftovers(&config.prefix);
+        file::remove_leftover(&config.conf);
+        Self::without_cleanup(config, limits)
     }
 
     /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
-    // RENAME: without_cleanup
-    pub fn beside(config: KongConfig, limits: Limits) -> Self {
+    pub fn without_cleanup(config: KongConfig, limits: Limits) -> Self {
         let managed_path =
             ManagedLuaPath::new(&config.lua_dir).with_former(config.former_lua_dir.as_deref());
         let state_file = AdapterStateFile::open(&config.state_dir);
@@ -210,8 +209,8 @@ impl Kong {
         let path = &self.config.conf;
         let grammar = self.dialect().grammar;
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
-        let read = if locate::is_usual(path) {
-            ConfFile::read_or_begin
+        let read = if locate::is_default_conf_path(path) {
+            ConfFile::read_or_new
         } else {
             ConfFile::read
         };
@@ -221,7 +220,7 @@ impl Kong {
                 .accept(path, place)
                 .map_err(|error| Failure::new(Code::CONF_OWNER, error.to_string()))?;
         }
-        file.check_open_to(|| self.identity())?;
+        file.check_readable_by(|| self.identity())?;
         Ok(file)
     }
 
@@ -253,9 +252,9 @@ impl Kong {
     /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
     fn read_prepared(&self) -> Result<KongEnv, Failure> {
         let dialect = self.dialect();
-        if dialect.prepared.is_none() {
+        if dialect.prepared_file.is_none() {
             // nginx reads the node's own file.
-            return KongEnv::of(&self.read_conf()?, self.prefix(), dialect);
+            return KongEnv::from_legacy_conf(&self.read_conf()?, self.prefix(), dialect);
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
             Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
@@ -277,14 +276,14 @@ impl Kong {
             );
             return Err(Failure::new(Code::WRONG_USER, message));
         }
-        cli.check_reads(&self.config.conf)?;
+        cli.check_can_read(&self.config.conf)?;
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
         let template = self.find_template(tree);
         let node = Some(self.prefix().to_owned());
         Ok(Cli {
             open_files,
             template,
-            node,
+            node_prefix: node,
             ..cli
         })
     }
@@ -336,7 +335,7 @@ impl Kong {
     /// `NGINX_UNSUPPORTED`, `KONG_VERSION_UNSUPPORTED`, and those of the editor.
     fn apply_change(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
         let dialect = self.dialect();
-        if !dialect.injects()
+        if !dialect.can_inject_directives()
             && let Some(setting) = change.nginx.iter().flatten().next()
         {
             let version = dialect.version;
@@ -345,7 +344,7 @@ impl Kong {
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
-        if dialect.version.line() < (2, 4)
+        if dialect.version.major_minor() < (2, 4)
             && let Some((plugin, _)) = change.servers.iter().flatten().next()
         {
             let message = format!(
@@ -365,7 +364,7 @@ impl Kong {
     ) -> BTreeSet<NginxSetting> {
         let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
         settings.extend(wanted.nginx());
-        if let Some(proof) = self.state_file.memory().proof {
+        if let Some(proof) = self.state_file.snapshot().proof {
             settings.extend(proof.wanted.nginx());
         }
         settings
@@ -379,6 +378,6 @@ impl Kong {
 
     /// Whether Kong restarts to load a change.
     fn must_restart(&self) -> bool {
-        self.config.apply == Apply::Restart || self.dialect().takes == ReloadMethod::Restart
+        self.config.apply == Apply::Restart || self.dialect().reload_method == ReloadMethod::Restart
     }
 }

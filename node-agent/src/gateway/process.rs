@@ -25,7 +25,7 @@ use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
 pub use self::clock::{boot_id, ticks_now, ticks_of, ticks_per_second, time_of};
-pub use self::environ::{in_text, parent_environment, start_variables};
+pub use self::environ::{parent_environment, start_variables, utf8_variables};
 use crate::guarded;
 use crate::rights::Rights;
 
@@ -111,8 +111,7 @@ impl ProcessTree {
     }
 
     /// Sends SIGHUP to the master; returns whether it was delivered.
-    // RENAME: send_sighup
-    pub fn hang_up(&self) -> bool {
+    pub fn send_sighup(&self) -> bool {
         let master = Pid::from_raw(self.master.pid);
         master.is_some_and(|pid| rustix::process::kill_process(pid, Signal::HUP).is_ok())
     }
@@ -250,7 +249,7 @@ fn prefix_in(title: &str) -> Option<PathBuf> {
 /// The rights of `process`, if it is the master of `prefix`.
 fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
     let title = title(process);
-    if !is_same(&prefix_in(&title)?, prefix) {
+    if !is_same_path(&prefix_in(&title)?, prefix) {
         return None;
     }
     let stat = process.stat().ok()?;
@@ -265,8 +264,7 @@ fn rights_as_master(process: &Process, prefix: &Path) -> Option<Rights> {
 
 /// Whether two paths are the same directory, links followed. Different paths that do not exist never match: a master
 /// whose prefix was deleted does not belong to a prefix that is yet to be created.
-// RENAME: is_same_path
-pub fn is_same(a: &Path, b: &Path) -> bool {
+pub fn is_same_path(a: &Path, b: &Path) -> bool {
     a == b || fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
 }
 
@@ -368,8 +366,7 @@ fn uses_directory(process: &Process, directory: &Path) -> bool {
 }
 
 /// The words of the command lines of a process's ancestors, nearest first.
-// RENAME: ancestor_commands
-pub fn commands_above(pid: i32) -> Vec<Vec<String>> {
+pub fn ancestor_commands(pid: i32) -> Vec<Vec<String>> {
     let parent = |process: &Process| Process::new(process.stat().ok()?.ppid).ok();
     let ancestors = std::iter::successors(Process::new(pid).ok(), parent).skip(1);
     ancestors

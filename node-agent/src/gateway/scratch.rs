@@ -98,10 +98,10 @@ impl Scratch {
         if self.rights.user != 0 {
             return Ok(());
         }
-        let mut users = vec![cli.identity.workers(directive)];
+        let mut users = vec![cli.identity.worker_rights(directive)];
         // nginx may be built with another default user.
         users.extend(
-            cli.node
+            cli.node_prefix
                 .as_deref()
                 .and_then(|prefix| ProcessTree::of(prefix)?.workers_rights()),
         );
@@ -196,7 +196,7 @@ impl Scratch {
             let is_rendered = entry
                 .file_name()
                 .to_str()
-                .is_some_and(|name| name == ".kong_env" || rendered::is_kongs(name));
+                .is_some_and(|name| name == ".kong_env" || rendered::is_rendered_by_kong(name));
             if is_rendered
                 && let Some(text) = rendered::read(&entry.path())
                 && text.contains(from)
@@ -230,8 +230,7 @@ impl Drop for Scratch {
     clippy::disallowed_methods,
     reason = "`remove_dir_all` follows no link"
 )]
-// RENAME: remove_leftovers
-pub fn sweep(prefix: &Path) {
+pub fn remove_leftovers(prefix: &Path) {
     let name_prefix = name_prefix(prefix);
     let master = ProcessTree::of(prefix).map(|tree| tree.rights.user);
     let owners = [

@@ -73,8 +73,7 @@ impl Place {
     ///
     /// # Errors
     /// Those of `open` for its directory.
-    // RENAME: resolve
-    pub fn of(path: &Path) -> io::Result<Self> {
+    pub fn resolve(path: &Path) -> io::Result<Self> {
         Self::walk(reversed_names(&std::path::absolute(path)?).collect())
     }
 
@@ -95,7 +94,7 @@ impl Place {
     pub fn to_change(path: &Path) -> io::Result<Self> {
         let path = std::path::absolute(path)?;
         let place = match path.parent().zip(path.file_name()) {
-            Some((directory, name)) => Self::inside(directory)?.beside(name),
+            Some((directory, name)) => Self::inside(directory)?.sibling(name),
             None => Self::inside(&path)?,
         };
         place.check_writable()?;
@@ -198,8 +197,7 @@ impl Place {
 
     /// Another name in the same directory.
     #[must_use]
-    // RENAME: sibling
-    pub fn beside(&self, name: impl Into<OsString>) -> Self {
+    pub fn sibling(&self, name: impl Into<OsString>) -> Self {
         Self {
             name: name.into(),
             ..self.clone()
@@ -372,7 +370,7 @@ impl Place {
         let mut inside = self.clone();
         inside.enter(&self.name, directory, &metadata);
         fs::read_dir(inside.pinned_directory())?
-            .map(|entry| Ok(inside.beside(entry?.file_name())))
+            .map(|entry| Ok(inside.sibling(entry?.file_name())))
             .collect()
     }
 }

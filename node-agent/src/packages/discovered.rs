@@ -16,7 +16,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 
 use super::integrity::hash_metadata;
-use super::{Packages, failed, path_method};
+use super::{Packages, io_failure, path_method};
 use crate::gateway::KongObservation;
 use crate::guarded;
 use crate::ledger::LedgerState;
@@ -35,8 +35,7 @@ pub(super) struct CachedDigest {
 impl Packages {
     /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known to the control
     /// plane. Others installed them, or kctl did: with `--local`, or before the cluster was restored from an older backup.
-    // RENAME: discover
-    pub fn found(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
+    pub fn discover(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
         let listed = [&kong.conf_plugins, &kong.prepared_plugins]
             .into_iter()
             .flatten()
@@ -44,7 +43,7 @@ impl Packages {
         let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
         let names: BTreeSet<PluginName> = listed
             .chain(loaded)
-            .filter(|name| !kong.dialect.has(name))
+            .filter(|name| !kong.dialect.bundles(name))
             .filter_map(|name| PluginName::parse(name).ok())
             .filter(|name| !is_known_to_cluster(name, record))
             .collect();
@@ -103,8 +102,7 @@ impl Packages {
     ///
     /// # Errors
     /// As [`Self::pack`] and [`build_go_artifact`].
-    // RENAME: build_artifact
-    pub fn artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
+    pub fn build_artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
         if let (Some(method), Some(digest)) = (found.placed.clone(), found.digest) {
             let placement = Placement { digest, method };
             if self.is_in_go(&found.plugin, &placement) {
@@ -132,7 +130,7 @@ impl Packages {
         if let (Some(method), Some(digest)) = (&found.placed, found.digest) {
             return self.repack(
                 &found.plugin,
-                &ReleaseRef::new(&found.version, digest).by(method.clone()),
+                &ReleaseRef::new(&found.version, digest).with_method(method.clone()),
             );
         }
 
@@ -192,9 +190,9 @@ pub(crate) fn build_go_artifact(
     let write = || {
         let mut file = tempfile::tempfile_in(temporary)?;
         go::write_artifact(dir, plugin, &mut file)?;
-        Blob::of(file)
+        Blob::from_file(file)
     };
-    write().map_err(|error| failed("cannot pack", dir, &error))
+    write().map_err(|error| io_failure("cannot pack", dir, &error))
 }
 
 /// The digest of the plugin in `dir`. Hashes the files only if their metadata has changed.

@@ -12,8 +12,7 @@ use crate::durable;
 pub(super) use crate::durable::make_directories as make_dirs;
 
 /// Turns an I/O error into a failure. `what` begins the message, such as "cannot write".
-// RENAME: io_failure
-pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
     let code = if error.kind() == io::ErrorKind::StorageFull {
         Code::DISK_FULL
     } else {

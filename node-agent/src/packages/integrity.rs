@@ -28,8 +28,7 @@ pub(super) struct LastCheck {
 
 impl Packages {
     /// Placements whose files no longer match the release.
-    // RENAME: find_damaged
-    pub fn damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
+    pub fn find_damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         let stored = self.stored();
         self.integrity_cache
             .lock()

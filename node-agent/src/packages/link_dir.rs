@@ -18,9 +18,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;
-use super::disk::{failed, make_dirs, sync_dirs, write_new};
+use super::disk::{io_failure, make_dirs, sync_dirs, write_new};
 use crate::durable;
-use crate::gateway::extras_list;
+use crate::gateway::extras_list_path;
 use crate::guarded;
 use crate::reconcile::Conflicts;
 use crate::wanted::WantedPlugins;
@@ -61,16 +61,13 @@ fn count_links(dir: &Path) -> usize {
 
 /// Which files the links point to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: LinkTargets
-pub enum Links {
+pub enum LinkTargets {
     /// The placed files, which Kong should run.
     Placed,
     /// The agent's own copies, if there are some. They stay unchanged while a shared tree changes.
-    // RENAME: Staged
-    Kept,
+    Staged,
     /// Also the agent's copies, but the directory is not synced, because only a preflight uses it.
-    // RENAME: Preflight
-    Tried,
+    Preflight,
 }
 
 /// What a link directory contains. The keys are paths relative to it.
@@ -87,12 +84,11 @@ impl Packages {
     ///
     /// # Errors
     /// `DISK_FULL`, `PLACING_FAILED`, `FILES_MISSING`.
-    // RENAME: create_link_dir
-    pub fn link(
+    pub fn create_link_dir(
         &self,
         number: u64,
         wanted: &WantedPlugins,
-        links: Links,
+        links: LinkTargets,
     ) -> Result<Option<PathBuf>, Failure> {
         if wanted
             .listed
@@ -108,7 +104,7 @@ impl Packages {
     /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other copies are on the path.
     ///
     /// # Errors
-    /// As [`Self::link`].
+    /// As [`Self::create_link_dir`].
     pub fn link_without(
         &self,
         number: u64,
@@ -117,7 +113,8 @@ impl Packages {
         placement: &Placement,
     ) -> Result<PathBuf, Failure> {
         let dir = self.staged_dir(hidden, placement);
-        let (_, files) = hash_tree(&dir, hidden).map_err(|e| failed("cannot read", &dir, &e))?;
+        let (_, files) =
+            hash_tree(&dir, hidden).map_err(|e| io_failure("cannot read", &dir, &e))?;
         let plugin_files = files
             .into_iter()
             .map(|f| format!("kong/plugins/{hidden}/{}", f.path));
@@ -133,13 +130,12 @@ impl Packages {
                 );
                 (path, stub)
             });
-        self.build_link_dir(number, wanted, Links::Placed, &stubs.collect())
+        self.build_link_dir(number, wanted, LinkTargets::Placed, &stubs.collect())
     }
 
     /// Finds pairs of releases that bring the same extra with different content. Skips pairs of
     /// `proven` releases, so that a node at rest reads no module.
-    // RENAME: find_conflicts
-    pub fn conflicts(
+    pub fn find_conflicts(
         &self,
         stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
         proven: &WantedPlugins,
@@ -204,7 +200,7 @@ impl Packages {
     fn plan_links(
         &self,
         wanted: &WantedPlugins,
-        links: Links,
+        links: LinkTargets,
     ) -> Result<BTreeMap<String, PathBuf>, Failure> {
         let mut targets_by_path = BTreeMap::new();
         for (plugin, release) in wanted
@@ -214,8 +210,10 @@ impl Packages {
         {
             let placement = release.placement();
             let dir = match links {
-                Links::Placed => self.placed_dir(plugin, &placement),
-                Links::Kept | Links::Tried => Some(self.staged_dir(plugin, &placement)),
+                LinkTargets::Placed => self.placed_dir(plugin, &placement),
+                LinkTargets::Staged | LinkTargets::Preflight => {
+                    Some(self.staged_dir(plugin, &placement))
+                }
             };
             let Some(dir) = dir else {
                 let message = format!(
@@ -235,15 +233,17 @@ impl Packages {
         &self,
         targets_by_path: &mut BTreeMap<String, PathBuf>,
         wanted: &WantedPlugins,
-        links: Links,
+        links: LinkTargets,
     ) -> Result<(), Failure> {
         // Two plugins may contain the same module if its content is equal.
         let mut providers: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
             let placement = release.placement();
             let root = match links {
-                Links::Placed => self.placed_root(plugin, &placement),
-                Links::Kept | Links::Tried => self.staged_root(plugin, &placement),
+                LinkTargets::Placed => self.placed_root(plugin, &placement),
+                LinkTargets::Staged | LinkTargets::Preflight => {
+                    self.staged_root(plugin, &placement)
+                }
             };
             for extra in self.extras(plugin, &placement) {
                 let content = self.extra_digest(plugin, &placement, &extra);
@@ -276,7 +276,7 @@ impl Packages {
         &self,
         number: u64,
         wanted: &WantedPlugins,
-        links: Links,
+        links: LinkTargets,
         stubs: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Failure> {
         let target = self.root.join("gen").join(number.to_string());
@@ -286,7 +286,7 @@ impl Packages {
             let extras = self.extras(plugin, &release.placement());
             if !extras.is_empty() {
                 extras_lists.insert(
-                    extras_list(plugin),
+                    extras_list_path(plugin),
                     serde_json::to_string(&extras).unwrap_or_default(),
                 );
             }
@@ -298,7 +298,7 @@ impl Packages {
             extras_lists,
         };
         self.write_link_dir(&contents, &target, links)
-            .map_err(|e| failed("cannot link", &target, &e))?;
+            .map_err(|e| io_failure("cannot link", &target, &e))?;
         Ok(target)
     }
 
@@ -307,7 +307,7 @@ impl Packages {
         &self,
         contents: &Contents<'_>,
         target: &Path,
-        kind: Links,
+        kind: LinkTargets,
     ) -> io::Result<()> {
         let Contents {
             links,
@@ -336,7 +336,7 @@ impl Packages {
             write_new(&draft.join(path), content.as_bytes())?;
         }
 
-        if kind == Links::Tried {
+        if kind == LinkTargets::Preflight {
             return fs::rename(&draft, target);
         }
         sync_dirs(&draft, None)?;
@@ -345,7 +345,7 @@ impl Packages {
 
     /// Whether `link_dir` links exactly what `wanted` lists.
     pub fn links_exactly(&self, link_dir: &Path, wanted: &WantedPlugins) -> bool {
-        let Ok(targets_by_path) = self.plan_links(wanted, Links::Placed) else {
+        let Ok(targets_by_path) = self.plan_links(wanted, LinkTargets::Placed) else {
             return false;
         };
         let is_link_right = |(path, link_target): (&String, &PathBuf)| {
@@ -373,15 +373,14 @@ impl Packages {
     ///
     /// # Errors
     /// `PLACING_FAILED`.
-    // RENAME: delete_idle_link_dirs
-    pub fn collect(&self, used: &BTreeSet<PathBuf>) -> Result<(), Failure> {
+    pub fn delete_idle_link_dirs(&self, used: &BTreeSet<PathBuf>) -> Result<(), Failure> {
         for link_dir in self.idle_link_dirs(used) {
             let delete = || -> io::Result<()> {
                 let trash = tempfile::tempdir_in(self.root.join("trash"))?;
                 durable::rename("gen.delete", &link_dir, &trash.path().join("gen"))?;
                 trash.close()
             };
-            delete().map_err(|e| failed("cannot delete", &link_dir, &e))?;
+            delete().map_err(|e| io_failure("cannot delete", &link_dir, &e))?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::disk::{failed, write_all_new, write_new};
+use super::disk::{io_failure, write_all_new, write_new};
 use super::work_dir::WorkDir;
 use crate::config::Config;
 use crate::gateway::installation::locate;
@@ -129,11 +129,11 @@ pub(super) fn has_stale_manifest(tree: &Path, name: &str) -> bool {
 /// Writes the package's sources and its rockspec, for `luarocks make`.
 fn write_sources(package: &Package, dir: &Path, rockspec: &Path) -> std::io::Result<()> {
     let files: Vec<_> = package
-        .placed()
+        .installed_files()
         .map(|(path, bytes)| (dir.join(path), bytes))
         .collect();
     write_all_new(&files)?;
-    write_new(rockspec, rock::rockspec(package).as_bytes())
+    write_new(rockspec, rock::write_rockspec(package).as_bytes())
 }
 
 impl Luarocks {
@@ -193,10 +193,10 @@ impl Luarocks {
                     if make {
                         write_sources(&package, &source, &input_file)
                     } else {
-                        write_new(&input_file, &rock::rock(&package)?)
+                        write_new(&input_file, &rock::write_rock(&package)?)
                     }
                 });
-                outcome.map_err(|e| failed("cannot write", &source, &e))
+                outcome.map_err(|e| io_failure("cannot write", &source, &e))
             }
         })
         .await?;
@@ -312,12 +312,12 @@ impl Luarocks {
             work_dir
                 .rights
                 .act(|| write_new(&config, CONFIG.as_bytes()))
-                .map_err(|e| failed("cannot write", &config, &e))?;
+                .map_err(|e| io_failure("cannot write", &config, &e))?;
         }
 
         let tree = work_dir
             .view_of(tree)
-            .map_err(|e| failed("cannot work in", work_dir.path(), &e))?;
+            .map_err(|e| io_failure("cannot work in", work_dir.path(), &e))?;
         let mut command = work_dir.rights.command(Path::new("/bin/sh"), dir);
         // A distribution's LuaRocks looks for its modules in the tree of Kong's package too. Root must
         // not run code from there, because that tree belongs to another user.
@@ -359,7 +359,7 @@ impl Luarocks {
             return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
         let output = outcome.map_err(spawn_failure)?;
-        group.keep();
+        group.detach();
 
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

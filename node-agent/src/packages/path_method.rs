@@ -9,7 +9,7 @@ use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::installation::resolve::BUILTIN;
+use crate::gateway::installation::resolve::BUILTIN_LUA_PATH;
 
 /// Most files that a message names.
 const MAX_NAMED: usize = 5;
@@ -54,7 +54,7 @@ fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathB
     let module = format!("kong/plugins/{plugin}/handler");
     let entries = lua_path
         .split(';')
-        .chain(BUILTIN.split(';'))
+        .chain(BUILTIN_LUA_PATH.split(';'))
         .filter(|e| e.starts_with('/'));
     for entry in entries {
         let file = PathBuf::from(entry.replace('?', &module));

@@ -13,7 +13,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
-use super::disk::failed;
+use super::disk::io_failure;
 use super::{Packages, luarocks};
 use crate::durable;
 
@@ -105,7 +105,7 @@ impl Packages {
         let tree = trash.path().join("tree");
         match durable::rename("store.delete", slot, &tree) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            other => other.map_err(|e| failed("cannot delete", slot, &e))?,
+            other => other.map_err(|e| io_failure("cannot delete", slot, &e))?,
         }
         self.sync_removal(slot);
 
@@ -122,7 +122,9 @@ impl Packages {
                 }
             }
         }
-        trash.close().map_err(|e| failed("cannot delete", slot, &e))
+        trash
+            .close()
+            .map_err(|e| io_failure("cannot delete", slot, &e))
     }
 
     /// Renames a slot out of the way and then deletes it.
@@ -136,7 +138,7 @@ impl Packages {
             self.sync_removal(slot);
             trash.close()
         };
-        delete().map_err(|e| failed("cannot delete", slot, &e))
+        delete().map_err(|e| io_failure("cannot delete", slot, &e))
     }
 
     /// Makes the removal of a slot durable.

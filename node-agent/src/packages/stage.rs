@@ -20,7 +20,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef, Runtime};
 
-use super::disk::{failed, make_dirs, sync_all, sync_dirs, write_all_new};
+use super::disk::{io_failure, make_dirs, sync_all, sync_dirs, write_all_new};
 use super::slot::Note;
 use super::tree::RockTree;
 use super::{Packages, path_method};
@@ -73,7 +73,7 @@ fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
     let mut write = |path: &str, content: &mut dyn Read| {
         let path = dir.join(path);
         write_executable(&path, content).map_err(|error| {
-            let failure = failed("cannot write", &path, &error);
+            let failure = io_failure("cannot write", &path, &error);
             Fault::new(failure.code, failure.message)
         })
     };
@@ -104,7 +104,7 @@ fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> i
 
     let mut files = Vec::new();
     if unpacks_files {
-        for (path, bytes) in package.placed() {
+        for (path, bytes) in package.installed_files() {
             let path = draft.join(path);
             let is_written_executable = is_in_go && path.exists();
             if !is_written_executable {
@@ -184,7 +184,7 @@ impl Packages {
         durable::ensure_room(&[&self.root], required_space(&package, &release.method))?;
         let staging = self.create_staging_dir()?;
         let draft = staging.path().join("slot");
-        make_dirs(&draft).map_err(|e| failed("cannot work in", &draft, &e))?;
+        make_dirs(&draft).map_err(|e| io_failure("cannot work in", &draft, &e))?;
         let note = self
             .apply_method(&package, release, &draft, lua_path)
             .await?;
@@ -201,7 +201,7 @@ impl Packages {
                     )?;
                 }
                 finish_slot(&package, &note, &draft, &target)
-                    .map_err(|e| failed("cannot place", &target, &e))?;
+                    .map_err(|e| io_failure("cannot place", &target, &e))?;
                 Ok(packages.verify(plugin, &placement))
             }
         })
@@ -289,7 +289,7 @@ impl Packages {
             .await?;
         Place::to_change(&built_tree)
             .and_then(|built_tree| guarded::tree::copy(&built_tree, tree))
-            .map_err(|e| failed("cannot place", tree, &e))
+            .map_err(|e| io_failure("cannot place", tree, &e))
     }
 
     /// Installs the releases of `wanted` into their shared trees.
@@ -307,7 +307,7 @@ impl Packages {
                 extras: extra_paths(&package),
                 ..self.tree(plugin, tree)
             };
-            tree.deploy(&work_dir, &package, release.method.makes())
+            tree.deploy(&work_dir, &package, release.method.uses_make())
                 .await?;
         }
         Ok(())

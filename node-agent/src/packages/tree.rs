@@ -23,7 +23,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::disk::{self, failed};
+use super::disk::{self, io_failure};
 use super::luarocks::{Luarocks, Rock, has_stale_manifest, installed_rocks, is_cleanly_installed};
 use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use super::work_dir::WorkDir;
@@ -88,7 +88,7 @@ impl RockTree<'_> {
         work_dir
             .rights
             .act(|| disk::replace(&path, &bytes))
-            .map_err(|e| failed("cannot write", &path, &e))
+            .map_err(|e| io_failure("cannot write", &path, &e))
     }
 
     /// The plugin's own directory in the tree.
@@ -219,13 +219,13 @@ impl RockTree<'_> {
         work_dir
             .rights
             .act(|| disk::sync_all(&dir))
-            .map_err(|e| failed("cannot sync", &dir, &e))?;
+            .map_err(|e| io_failure("cannot sync", &dir, &e))?;
         for extra in &self.extras {
             let path = self.tree.join(TREE_LUA_DIR).join(extra);
             let file = work_dir
                 .rights
                 .open(&path)
-                .map_err(|e| failed("cannot sync", &path, &e))?;
+                .map_err(|e| io_failure("cannot sync", &path, &e))?;
             durable::sync(&file);
         }
         Ok(())
@@ -298,7 +298,7 @@ impl RockTree<'_> {
         let claim = self.claim_path();
         work_dir
             .remove_file(&claim)
-            .map_err(|e| failed("cannot delete", &claim, &e))?;
+            .map_err(|e| io_failure("cannot delete", &claim, &e))?;
         work_dir.prune(
             claim.parent().unwrap_or(&claim),
             &self.tree.join("lib/luarocks"),
@@ -325,7 +325,7 @@ impl RockTree<'_> {
         for path in release_paths.chain(self.find_unchanged(extras)) {
             work_dir
                 .remove_file(&path)
-                .map_err(|e| failed("cannot delete", &path, &e))?;
+                .map_err(|e| io_failure("cannot delete", &path, &e))?;
             work_dir.prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA_DIR));
         }
         Ok(foreign_files.into_iter().map(|file| file.path).collect())
@@ -356,7 +356,7 @@ impl RockTree<'_> {
                 let path = entry.path();
                 work_dir
                     .remove_tree(&path)
-                    .map_err(|e| failed("cannot delete", &path, &e))?;
+                    .map_err(|e| io_failure("cannot delete", &path, &e))?;
             }
         }
         Ok(())

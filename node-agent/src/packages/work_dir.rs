@@ -13,7 +13,7 @@ use kctl_shared::spec::Failure;
 use tempfile::TempDir;
 
 use super::Packages;
-use super::disk::{failed, make_dirs, prune};
+use super::disk::{io_failure, make_dirs, prune};
 use super::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use crate::gateway::identity::Identity;
 use crate::gateway::process::ProcessTree;
@@ -49,7 +49,7 @@ impl Packages {
             let path = work_dir.path();
             fs::set_permissions(path, Permissions::from_mode(0o755))
                 .and_then(|()| Place::to_change(path)?.give_to(&work_dir.rights))
-                .map_err(|error| failed("cannot work in", path, &error))?;
+                .map_err(|error| io_failure("cannot work in", path, &error))?;
         }
         Ok(work_dir)
     }
@@ -66,7 +66,7 @@ impl Packages {
         let Ok(kong) = agent.kong() else {
             return false;
         };
-        let identity = Identity::find(kong.clues(), ProcessTree::of(&kong.prefix).as_ref());
+        let identity = Identity::find(kong.paths(), ProcessTree::of(&kong.prefix).as_ref());
         identity.rights.user == 0
     }
 }

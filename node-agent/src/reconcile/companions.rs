@@ -84,7 +84,7 @@ fn find_change<'a>(
     let Some(enabled) = &spec.enabled else {
         return Some(Change::Disable);
     };
-    if !enabled.is(present) {
+    if !enabled.is_same_as(present) {
         return Some(Change::To(enabled));
     }
     match choice {
@@ -92,7 +92,7 @@ fn find_change<'a>(
         Choice::Staged => spec
             .staged
             .iter()
-            .find(|release| !release.is(present))
+            .find(|release| !release.is_same_as(present))
             .map(Change::To),
     }
 }

@@ -16,8 +16,7 @@ use super::NodeObservation;
 const SETS_OF_A_ROLLBACK: usize = 2;
 
 /// Why the change that an operation wants for the plugin does not begin yet.
-// RENAME: find_obstacle
-pub fn obstacle(
+pub fn find_obstacle(
     plugin: &PluginName,
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -40,10 +39,10 @@ pub fn obstacle(
         Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),
         Purpose::Return | Purpose::Rescue => return None,
     };
-    if kong.old_sets < limit && !kong.lacks_memory {
+    if kong.old_worker_sets < limit && !kong.lacks_memory {
         return None;
     }
-    let sets = plural::count(kong.old_sets, "earlier configuration");
+    let sets = plural::count(kong.old_worker_sets, "earlier configuration");
     let memory_note = if kong.lacks_memory {
         ", and leave too little memory for a change and its rollback"
     } else {

@@ -20,7 +20,7 @@ use kctl_shared::spec::{KongState, NodeSpec, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 
 use super::companions::{self, Choice};
-use super::{NodeObservation, how, is_ready_to_start, undone};
+use super::{NodeObservation, dropped_from_conf, is_ready_to_start, preflight_level};
 use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::{Preflight, WantedPlugins};
@@ -92,7 +92,7 @@ impl PluginRound<'_> {
         }
 
         let release = self.spec.preflight.as_ref()?;
-        let level = how(self.spec);
+        let level = preflight_level(self.spec);
         if self.attempts.has_passed_step(plugin, grant, release, level) {
             return None;
         }
@@ -132,14 +132,14 @@ impl PluginRound<'_> {
             self.observed.proven.listed.get(self.plugin),
             &self.spec.enabled,
         ) {
-            (Some(proven), Some(enabled)) => proven.is(enabled),
+            (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
             _ => false,
         }
     }
 
     /// Whether others have edited kong.conf so that the next reload would drop the plugin.
     fn is_dropped_from_conf(&self) -> bool {
-        undone(self.observed).any(|plugin| plugin == self.plugin)
+        dropped_from_conf(self.observed).any(|plugin| plugin == self.plugin)
     }
 
     /// Whether Kong is down, and both its written and its prepared configuration have the release to enable.

@@ -33,13 +33,11 @@ pub enum Clients {
 
 impl Clients {
     /// The workers that Kong forks from now on.
-    // RENAME: forked_after
-    pub fn after(tree: &ProcessTree) -> Self {
+    pub fn forked_after(tree: &ProcessTree) -> Self {
         Self::Except(tree.workers.iter().map(|worker| worker.id).collect())
     }
 
-    // RENAME: contains
-    pub fn include(&self, worker: ProcessId) -> bool {
+    pub fn contains(&self, worker: ProcessId) -> bool {
         match self {
             Self::Any | Self::Shared { .. } => true,
             Self::Except(older) => !older.contains(&worker),
@@ -48,15 +46,13 @@ impl Clients {
     }
 
     /// Whether one of these workers takes new connections.
-    // RENAME: is_any_serving
-    pub fn serve_in(&self, tree: &ProcessTree) -> bool {
-        tree.serving().any(|worker| self.include(worker))
+    pub fn is_any_serving(&self, tree: &ProcessTree) -> bool {
+        tree.serving().any(|worker| self.contains(worker))
     }
 
     /// Whether one of these workers may still run. While the master forks workers, assume so.
-    // RENAME: may_any_run
-    pub fn may_run_in(&self, tree: &ProcessTree) -> bool {
-        !tree.is_settled() || tree.workers.iter().any(|worker| self.include(worker.id))
+    pub fn may_any_run(&self, tree: &ProcessTree) -> bool {
+        !tree.is_settled() || tree.workers.iter().any(|worker| self.contains(worker.id))
     }
 
     /// Keeps only the old workers. Call it once the serving workers use other servers.
@@ -64,7 +60,7 @@ impl Clients {
     pub fn retire(&self, tree: &ProcessTree) -> Self {
         Self::Only(
             tree.draining()
-                .filter(|worker| self.include(*worker))
+                .filter(|worker| self.contains(*worker))
                 .collect(),
         )
     }
@@ -85,6 +81,6 @@ impl Server {
         replace(&path, 0o644, |file| {
             file.write_all(&serde_json::to_vec(clients)?)
         })
-        .map_err(|error| packages::failed("cannot write", &path, &error))
+        .map_err(|error| packages::io_failure("cannot write", &path, &error))
     }
 }

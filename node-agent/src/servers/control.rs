@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use kctl_package::go::Dump;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Architecture, DUMP, Failure};
+use kctl_shared::spec::{Architecture, DUMP_FILE, Failure};
 use procfs::process::{Process, all_processes};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -27,8 +27,7 @@ use crate::gateway::process::{self, control_groups};
 use crate::guarded;
 
 /// How long a server may take to listen.
-// RENAME: START_TIMEOUT
-pub const START: Duration = Duration::from_secs(20);
+pub const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a server has to stay up in a preflight, after it listens.
 const MIN_PREFLIGHT_UPTIME: Duration = Duration::from_millis(300);
 /// How long a server may take to end by itself.
@@ -81,7 +80,7 @@ impl Server {
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`, with the server's last output.
     pub fn start(&self) -> Result<(), Failure> {
-        self.start_and_wait(u64::MAX, START)
+        self.start_and_wait(u64::MAX, START_TIMEOUT)
     }
 
     /// As [`Self::start`], but gives up at the first exit, or after `limit`.
@@ -127,8 +126,7 @@ impl Server {
     ///
     /// # Errors
     /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
-    // RENAME: preflight
-    pub fn try_out(&self) -> Result<(), Failure> {
+    pub fn preflight(&self) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
         };
@@ -137,13 +135,13 @@ impl Server {
         }
         if let Err(why) = self.check_dump(&user) {
             let plugin = &self.plugin;
-            let architecture = Architecture::own_name();
+            let architecture = Architecture::native_name();
             let message = format!("the executable of {plugin} for {architecture} with -dump {why}");
             return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
         }
 
         let earlier_exits = self.exits().count;
-        let outcome = self.start_once(START).and_then(|()| {
+        let outcome = self.start_once(START_TIMEOUT).and_then(|()| {
             sleep(MIN_PREFLIGHT_UPTIME);
             match self.exit_since(earlier_exits) {
                 Some(failure) => Err(failure),
@@ -156,7 +154,7 @@ impl Server {
 
     /// Checks that the executable describes itself (`-dump`) as the dump file of its release does.
     fn check_dump(&self, user: &User) -> Result<(), String> {
-        let expected = fs::read(self.files().join(DUMP))
+        let expected = fs::read(self.files().join(DUMP_FILE))
             .ok()
             .and_then(|text| Dump::parse(&text).ok());
         let dump = Dump::query(
@@ -168,7 +166,7 @@ impl Server {
             return Ok(());
         }
         Err(format!(
-            "describes {} {}, and differs from the {DUMP} of the release; build all executables from the same sources",
+            "describes {} {}, and differs from the {DUMP_FILE} of the release; build all executables from the same sources",
             dump.name(),
             dump.version()
         ))
@@ -247,8 +245,7 @@ impl Server {
     ///
     /// # Errors
     /// `PLUGIN_SERVER_MAY_END`.
-    // RENAME: join_control_groups
-    pub fn join(&self, kong_pid: i32) -> Result<(), Failure> {
+    pub fn join_control_groups(&self, kong_pid: i32) -> Result<(), Failure> {
         let Some(user) = self.user() else {
             return Ok(());
         };
@@ -275,7 +272,7 @@ impl Server {
              ({}); see kctl explain {}",
             self.plugin,
             error.group,
-            error.why,
+            error.cause,
             Code::PLUGIN_SERVER_MAY_END
         );
         Err(Failure::new(Code::PLUGIN_SERVER_MAY_END, message))

@@ -22,7 +22,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use kctl_shared::spec::DUMP;
+use kctl_shared::spec::DUMP_FILE;
 use rustix::fs::Mode;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
@@ -54,7 +54,10 @@ pub fn main(args: &[OsString]) -> ExitCode {
         .and_then(|program| std::path::absolute(program).ok())
         .unwrap_or_default();
     let home = program.parent().unwrap_or(Path::new("/"));
-    let outcome = match (Server::at(home), args.get(1).and_then(|verb| verb.to_str())) {
+    let outcome = match (
+        Server::load(home),
+        args.get(1).and_then(|verb| verb.to_str()),
+    ) {
         (Some(server), Some(QUERY)) => query(&server),
         (Some(server), Some(DETACH)) => detach(&server),
         (Some(server), Some(KEEP)) => keep(&server),
@@ -89,9 +92,9 @@ fn query(server: &Server) -> io::Result<()> {
     // have started it. While no master runs, the caller may become one.
     let tree = server.prefix().and_then(|prefix| ProcessTree::of(&prefix));
     let kong_pid = tree.map_or_else(|| std::process::id().cast_signed(), |tree| tree.master.pid);
-    let _the_agent_reports_it = server.join(kong_pid);
+    let _the_agent_reports_it = server.join_control_groups(kong_pid);
 
-    io::stdout().write_all(&fs::read(server.files().join(DUMP))?)
+    io::stdout().write_all(&fs::read(server.files().join(DUMP_FILE))?)
 }
 
 /// Starts `keep` as the server's user, detached from the caller. This process has only one thread,

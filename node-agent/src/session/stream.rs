@@ -11,7 +11,7 @@ use std::time::Duration;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::proto::agent::control_message::Body as ControlBody;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as AgentBody};
-use kctl_shared::spec::{NodeSpec, NodeStatus, Shipped};
+use kctl_shared::spec::{KongLibraries, NodeSpec, NodeStatus};
 use kctl_shared::word::{Tone, mark};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -42,7 +42,7 @@ pub(super) struct OpenStream<'a> {
     /// The cluster's certificate authorities; empty until the leader has sent them.
     trusted_authorities: String,
     reported_certificate: Option<CertificateReport>,
-    reported_rocks: Option<Arc<Shipped>>,
+    reported_rocks: Option<Arc<KongLibraries>>,
 }
 
 impl<'a> OpenStream<'a> {
@@ -240,7 +240,7 @@ impl<'a> OpenStream<'a> {
         if previous.as_ref() == Some(&shipped) {
             return None;
         }
-        let Shipped { rocks, modules } = Shipped::clone(&shipped);
+        let KongLibraries { rocks, modules } = KongLibraries::clone(&shipped);
         Some(pb::KongRocks {
             versions: rocks.into_iter().collect(),
             modules: modules.into_iter().collect(),

@@ -60,7 +60,7 @@ async fn pack_and_upload(
     url: &str,
     dialer: &Dialer,
 ) -> Result<(), Fault> {
-    let (mut package, artifact) = run_blocking(move || packages.artifact(&found))
+    let (mut package, artifact) = run_blocking(move || packages.build_artifact(&found))
         .await
         .map_err(|failure| Fault::new(failure.code, failure.message))?;
     let channel = dialer.connect(url, TIMEOUTS).await?;

@@ -20,11 +20,11 @@ pub fn check_kong(kong: &KongObservation) -> Vec<Failure> {
     let in_conf = kong
         .conf_plugins
         .as_deref()
-        .map(|names| kong.dialect.expanded(names));
+        .map(|names| kong.dialect.expand_bundled(names));
     let prepared = kong
         .prepared_plugins
         .as_deref()
-        .map(|names| kong.dialect.expanded(names));
+        .map(|names| kong.dialect.expand_bundled(names));
     let problems = [
         check_master(kong),
         check_used_are_in_conf(kong, in_conf.as_ref(), prepared.as_ref()),

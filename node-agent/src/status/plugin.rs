@@ -64,8 +64,8 @@ impl PluginReport<'_> {
             status.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             status.word = StepWord::Held;
         } else if status.failure.is_none() {
-            status.waiting =
-                reconcile::old_workers::obstacle(plugin, node_spec, observed).or(status.waiting);
+            status.waiting = reconcile::old_workers::find_obstacle(plugin, node_spec, observed)
+                .or(status.waiting);
         }
         status
     }
@@ -96,7 +96,12 @@ impl PluginReport<'_> {
             proven => proven,
         };
         let preflighted = spec.preflight.as_ref().filter(|release| {
-            attempts.has_passed_step(plugin, spec.grant, release, reconcile::how(spec))
+            attempts.has_passed_step(
+                plugin,
+                spec.grant,
+                release,
+                reconcile::preflight_level(spec),
+            )
         });
 
         PluginStatus {
@@ -154,7 +159,7 @@ impl PluginReport<'_> {
     /// Whether Kong runs what the spec enables: that release, or none.
     fn is_as_wanted(&self) -> bool {
         match (self.proven_release(), &self.spec.enabled) {
-            (Some(proven), Some(enabled)) => proven.is(enabled),
+            (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
             (None, None) => true,
             _ => false,
         }
@@ -182,14 +187,16 @@ impl PluginReport<'_> {
                 .iter()
                 .all(|release| release.placement() != *placement)
             {
-                staged.insert(ReleaseRef::new("", placement.digest).by(placement.method.clone()));
+                staged.insert(
+                    ReleaseRef::new("", placement.digest).with_method(placement.method.clone()),
+                );
             }
         }
         staged
     }
 
     fn is_dropped_from_conf(&self) -> bool {
-        reconcile::undone(self.observed).any(|plugin| plugin == self.plugin)
+        reconcile::dropped_from_conf(self.observed).any(|plugin| plugin == self.plugin)
     }
 
     /// Chooses the word that users see for the plugin on this node.
@@ -255,7 +262,7 @@ impl PluginReport<'_> {
         let next_start = &self.observed.next_start;
         let version = &release.version;
 
-        if release.is(enabled) {
+        if release.is_same_as(enabled) {
             let is_down = self.observed.kong.facts.state == KongState::Down;
             if is_down && next_start.awaits(self.plugin) && !self.is_dropped_from_conf() {
                 let message =

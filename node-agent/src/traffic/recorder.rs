@@ -25,7 +25,7 @@ use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS, Wa
 use super::activity::Activity;
 use super::tally::Tally;
 use super::workers::{Releases, Workers};
-use crate::gateway::{Pace, Past, TrafficSample, UncaughtError};
+use crate::gateway::{LogHistory, Pace, TrafficSample, UncaughtError};
 use crate::reconcile::{DrainState, NodeObservation};
 
 /// A node is inactive after this long without a request, an error or a crash.
@@ -222,7 +222,7 @@ impl Recorder {
         if !new_watches.is_empty() {
             self.was_busy_before_reload = false;
         }
-        if observed.traffic == DrainState::In {
+        if observed.drain_state == DrainState::In {
             self.was_busy_before_drain = self.drains && self.activity.is_busy(now);
         }
         new_watches
@@ -266,7 +266,7 @@ impl Recorder {
                 .iter()
                 .any(|used| used.contains(plugin.as_str()));
             // A drained node gets no requests, so the time of its watch does not run yet.
-            if observed.traffic != DrainState::In {
+            if observed.drain_state != DrainState::In {
                 active.started_at = now;
             }
         }
@@ -303,7 +303,7 @@ impl Recorder {
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.observe(&sample, now);
         self.is_report_urgent |= self.draft.timeline.slices.is_empty();
-        if let Some(past) = &sample.past {
+        if let Some(past) = &sample.history {
             self.record_past(past, now);
         }
 
@@ -380,7 +380,7 @@ impl Recorder {
         for crash in &sample.crashes {
             if self.workers.is_serving(crash.pid) {
                 count += 1;
-                self.draft.last_crash.clone_from(&crash.how);
+                self.draft.last_crash.clone_from(&crash.cause);
             }
         }
         count
@@ -388,7 +388,7 @@ impl Recorder {
 
     /// Begins the timeline with what Kong's logs have from before the agent's start, so that a change
     /// right after the start has a baseline.
-    fn record_past(&mut self, past: &Past, now: Timestamp) {
+    fn record_past(&mut self, past: &LogHistory, now: Timestamp) {
         let timeline = &mut self.draft.timeline;
         let mut pending_reload = past.reloaded_at;
         for (second, counts) in past.answers.iter().filter(|(second, _)| *second <= now) {
@@ -594,7 +594,9 @@ fn find_due_watches<'a>(
         .iter()
         .filter_map(|(plugin, probes)| {
             let plugin_spec = spec.plugins.get(plugin)?;
-            let is_listed = listed.get(plugin)?.is(plugin_spec.enabled.as_ref()?);
+            let is_listed = listed
+                .get(plugin)?
+                .is_same_as(plugin_spec.enabled.as_ref()?);
             is_listed.then_some((plugin, (plugin_spec.grant, probes.as_slice())))
         })
         .collect()

@@ -38,7 +38,7 @@ impl Tally {
             plugin,
             file,
             line,
-            words,
+            message: words,
             ..
         } = occurrence.clone();
         self.add(
@@ -58,7 +58,7 @@ impl Tally {
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
         let plugin = exit.plugin.to_string();
         let release = Some(exit.release);
-        let words = exit.words.clone();
+        let words = exit.message.clone();
         self.add(
             LuaError {
                 plugin,
@@ -194,7 +194,7 @@ mod tests {
             plugin: plugin.into(),
             file: "handler.lua".into(),
             line,
-            words: words.into(),
+            message: words.into(),
         }
     }
 

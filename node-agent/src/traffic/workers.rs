@@ -76,7 +76,7 @@ impl Workers {
 
     /// New workers mean a reload if the agent has announced one, or if nothing else explains them.
     fn are_new_workers_from_reload(&self, sample: &TrafficSample, now: Timestamp) -> bool {
-        let is_first_sample = sample.past.is_some();
+        let is_first_sample = sample.history.is_some();
         let has_other_cause = is_first_sample
             || !sample.crashes.is_empty()
             || is_recent(self.crashed_at.max(self.reloaded_at), now);
@@ -137,7 +137,7 @@ mod tests {
     fn sample(serving: i32, crashed: Option<i32>) -> TrafficSample {
         let crashes = Vec::from_iter(crashed.map(|pid| Crash {
             pid,
-            how: "on signal 11".into(),
+            cause: "on signal 11".into(),
         }));
         TrafficSample {
             serving: [serving].into(),

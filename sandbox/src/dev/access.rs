@@ -85,8 +85,7 @@ impl Access {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
-// RENAME: load_admin_credentials
-pub fn administrator(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
+pub fn load_admin_credentials(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     let keys = Keys::new(Material {
         trusted: read("ca.pem"),

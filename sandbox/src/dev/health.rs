@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tonic::Response;
 
-use super::access::administrator;
+use super::access::load_admin_credentials;
 use super::plan::Plan;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,9 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// `INTERNAL`.
-// RENAME: http_client
-pub fn http() -> Result<reqwest::Client, Fault> {
-    let client = kctl_net::http::direct()
+pub fn http_client() -> Result<reqwest::Client, Fault> {
+    let client = kctl_net::http::direct_client()
         .timeout(REQUEST_TIMEOUT)
         .pool_max_idle_per_host(0)
         .build();
@@ -57,9 +56,8 @@ fn is_node_ready(view: &StatusView, id: &str) -> bool {
 ///
 /// # Errors
 /// `DEV_UNHEALTHY` naming what is missing after `timeout`.
-// RENAME: wait_until_ready
-pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
-    let (dialer, token) = administrator(&plan.dir)?;
+pub async fn wait_until_ready(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
+    let (dialer, token) = load_admin_credentials(&plan.dir)?;
     let deadline = Instant::now() + timeout;
     loop {
         let mut missing = "no member leads".to_owned();
@@ -90,8 +88,7 @@ pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
 ///
 /// # Errors
 /// `UNREACHABLE`.
-// RENAME: loaded_version
-pub async fn loaded(
+pub async fn loaded_version(
     http: &reqwest::Client,
     admin: &str,
     plugin: &str,

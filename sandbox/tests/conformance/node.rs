@@ -483,7 +483,7 @@ impl Node {
                 return Some(());
             }
             // A timeout then shows the error log.
-            crate::wait::saw(self.log());
+            crate::wait::record_observation(self.log());
             None
         });
     }

@@ -17,15 +17,14 @@ mod writable;
 
 use serde_json::{Map, Number, Value};
 
-pub use minimal::minimal;
-pub use writable::writable;
+pub use minimal::minimize;
+pub use writable::build_writable;
 
 use crate::schema::{Field, Kind, Record, Schema};
 
 /// The canonical form: every field of the schema with its value, fields that the schema does not know dropped.
 /// Generated values that are missing stay null. Idempotent.
-// RENAME: canonicalize
-pub fn canonical(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
+pub fn canonicalize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
     canonical_record(&schema.config, config)
 }
 

@@ -82,7 +82,7 @@ impl Checker {
             }
         };
         for new in paths {
-            let Some(field) = record.at(new) else {
+            let Some(field) = record.field_at(new) else {
                 continue;
             };
             let Some(new_value) = value_at(given, new).filter(|new_value| !new_value.is_null())

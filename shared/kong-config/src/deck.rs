@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use self::problem::{DeckProblem, FilePosition};
-pub use self::write::{plugin, write};
+pub use self::write::{to_plugin_fields, write};
 
 use self::budget::Budget;
 use self::header::Header;
@@ -62,8 +62,7 @@ pub struct DeckContents {
     pub prune_conflict: Option<DeckProblem>,
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
-    // RENAME: other_entity_counts
-    pub left_alone: BTreeMap<String, usize>,
+    pub other_entity_counts: BTreeMap<String, usize>,
     /// The plugins that the entries need, from kctl's extension `_kctl`.
     pub plugins: Vec<PluginRequirement>,
 }
@@ -183,7 +182,7 @@ pub fn read(
         select_tags: header.selection.all_tags(),
         prune_conflict: header.selection.find_prune_conflict(&problems),
         workspace: header.workspace.map(|(name, _)| name),
-        left_alone: entities.others,
+        other_entity_counts: entities.others,
         plugins: header.plugins,
     })
 }

@@ -21,8 +21,8 @@ use serde_json::Value;
 
 pub use edit::{Edit, refit};
 pub use entities::{Entities, Entity};
-pub use running::{Difference, DifferenceKind, Schemas, differences};
-pub use whole_config::KEPT;
+pub use running::{Difference, DifferenceKind, Schemas, find_differences};
+pub use whole_config::WHOLE_CONFIG_KEY;
 
 /// Why a file cannot be read or edited. It never quotes a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -16,7 +16,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::canonical::minimal;
+use crate::canonical::minimize;
 use crate::compare::{Comparison, Row};
 use crate::entry::{Entry, Scope};
 use crate::schema::Schema;
@@ -28,15 +28,14 @@ pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
 #[derive(Clone, Debug, Default)]
-// RENAME: RequiredData
-pub struct Needs {
+pub struct RequiredData {
     /// For their schemas.
     pub plugins: BTreeSet<String>,
     /// As entries refer to them.
     pub consumers: BTreeSet<String>,
 }
 
-impl<'a> FromIterator<&'a Entry> for Needs {
+impl<'a> FromIterator<&'a Entry> for RequiredData {
     fn from_iter<T: IntoIterator<Item = &'a Entry>>(entries: T) -> Self {
         let mut needs = Self::default();
         for entry in entries {
@@ -78,7 +77,7 @@ impl KongSnapshot {
             .and_then(|name| self.schemas.get(name));
         let config = row.get("config").and_then(Value::as_object);
         let config = match (schema, config) {
-            (Some(schema), Some(config)) => Some(Value::Object(minimal(schema, config))),
+            (Some(schema), Some(config)) => Some(Value::Object(minimize(schema, config))),
             _ => row.get("config").cloned(),
         };
 
@@ -192,8 +191,8 @@ pub enum State {
 
 impl Question {
     /// What the agent must fetch from Kong to answer.
-    pub fn needs(&self) -> Needs {
-        let mut needs: Needs = self
+    pub fn needs(&self) -> RequiredData {
+        let mut needs: RequiredData = self
             .stored
             .entries
             .iter()
@@ -213,8 +212,7 @@ impl Question {
     }
 
     /// The first requested entry with a secret value, if the caller may not compare one: that would confirm a guess.
-    // RENAME: find_secret_guess
-    pub fn guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
+    pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
         if !self.blind {
             return None;
         }

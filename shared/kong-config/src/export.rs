@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use crate::canonical::minimal;
+use crate::canonical::minimize;
 use crate::compare::{TAG, live_scope};
 use crate::entry::{Entry, Scope};
 use crate::schema::Schema;
@@ -30,7 +30,7 @@ pub fn export(
         .cloned()
         .unwrap_or_default();
     let config = match schema {
-        Some(schema) => minimal(schema, &config),
+        Some(schema) => minimize(schema, &config),
         None => config,
     };
     let mut tags = string_set("tags").unwrap_or_default();

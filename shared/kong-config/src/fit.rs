@@ -5,11 +5,11 @@
 //!
 //! - [`fit`] removes the values that a release has no fields for.
 //! - [`carry_over`] keeps these values when a user edits the configuration meanwhile.
-//! - [`losses`] lists them for the user.
+//! - [`find_losses`] lists them for the user.
 
 use serde_json::{Map, Value};
 
-use crate::canonical::{canonical, canonical_field, default_value, minimal};
+use crate::canonical::{canonical_field, canonicalize, default_value, minimize};
 use crate::schema::{Field, Kind, Record, Schema};
 use crate::secret::{Secrets, child_path, mask};
 
@@ -158,16 +158,15 @@ pub struct Loss {
 }
 
 /// What a configuration for the schema `from` loses with the schema `to`.
-// RENAME: find_losses
-pub fn losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
+pub fn find_losses(from: &Schema, to: &Schema, config: &Map<String, Value>) -> Vec<Loss> {
     let secrets = Secrets::new(Some(from));
-    let non_default_losses = fit(to, &mut minimal(from, config));
+    let non_default_losses = fit(to, &mut minimize(from, config));
     let mut losses = Vec::new();
-    for Dropped { path, mut value } in fit(to, &mut canonical(from, config)) {
+    for Dropped { path, mut value } in fit(to, &mut canonicalize(from, config)) {
         if value.is_null() {
             continue;
         }
-        if secrets.touches(&path) {
+        if secrets.overlaps_secret(&path) {
             mask(&mut value);
         }
         let is_default = non_default_losses.iter().all(|other| other.path != path);
@@ -235,11 +234,11 @@ mod tests {
             let mut fitted = whole.clone();
             fit(&narrow_schema, &mut fitted);
             prop_assert_eq!(check(&narrow_schema, &fitted), []);
-            prop_assert_eq!(canonical(&narrow_schema, &fitted), canonical(&narrow_schema, &whole));
+            prop_assert_eq!(canonicalize(&narrow_schema, &fitted), canonicalize(&narrow_schema, &whole));
 
-            let mut rewritten = minimal(&narrow_schema, &fitted);
+            let mut rewritten = minimize(&narrow_schema, &fitted);
             carry_over(&narrow_schema, &whole, &mut rewritten);
-            prop_assert_eq!(canonical(&wide_schema(), &rewritten), canonical(&wide_schema(), &whole));
+            prop_assert_eq!(canonicalize(&wide_schema(), &rewritten), canonicalize(&wide_schema(), &whole));
         }
     }
 
@@ -256,7 +255,7 @@ mod tests {
 
     #[test]
     fn losses_mask_secrets_and_mark_defaults() {
-        let found = losses(
+        let found = find_losses(
             &wide_schema(),
             &schema(&[]),
             &object(json!({"extra": 7, "token": "hidden"})),

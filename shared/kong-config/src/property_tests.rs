@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::{Map, Value};
 
-use crate::canonical::{canonical, minimal};
+use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Action, Comparison, Input, Row, compare};
 use crate::entry::Entry;
 use crate::export::export;
@@ -97,10 +97,10 @@ proptest! {
     fn canonicalizing_is_idempotent_and_undoes_minimizing((entries, _) in two_entry_sets()) {
         let fixture = Fixture::new();
         for (name, config) in configs(&entries) {
-            let once = canonical(&fixture.schemas[name], config.as_object().unwrap());
-            prop_assert_eq!(&canonical(&fixture.schemas[name], &once), &once);
-            let short = minimal(&fixture.schemas[name], &once);
-            prop_assert_eq!(&canonical(&fixture.schemas[name], &short), &once);
+            let once = canonicalize(&fixture.schemas[name], config.as_object().unwrap());
+            prop_assert_eq!(&canonicalize(&fixture.schemas[name], &once), &once);
+            let short = minimize(&fixture.schemas[name], &once);
+            prop_assert_eq!(&canonicalize(&fixture.schemas[name], &short), &once);
         }
     }
 

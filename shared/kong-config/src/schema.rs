@@ -24,8 +24,7 @@ pub struct Schema {
     /// Protocols of an entity that names none.
     pub protocols: BTreeSet<String>,
     /// What the plugin cannot be limited to.
-    // RENAME: forbidden_scopes
-    pub forbidden: BTreeSet<ScopeKind>,
+    pub forbidden_scopes: BTreeSet<ScopeKind>,
     /// Paths of secret fields that the schema does not mark, see [`crate::secret`].
     pub secrets: BTreeSet<String>,
 }
@@ -106,7 +105,7 @@ impl Schema {
         Ok(Self {
             config,
             protocols,
-            forbidden,
+            forbidden_scopes: forbidden,
             secrets: BTreeSet::new(),
         })
     }
@@ -116,14 +115,13 @@ impl Schema {
         Self {
             config: Record::parse(answer),
             protocols: BTreeSet::new(),
-            forbidden: BTreeSet::new(),
+            forbidden_scopes: BTreeSet::new(),
             secrets: BTreeSet::new(),
         }
     }
 
     /// Whether the plugin has the field at a path such as `config.targets.*.key`.
-    // RENAME: has_field
-    pub fn has(&self, path: &str) -> bool {
+    pub fn has_field(&self, path: &str) -> bool {
         let parts: Vec<&str> = path.split('.').collect();
         matches!(parts.split_first(), Some((&"config", rest)) if self.config.has_path(rest))
     }
@@ -155,13 +153,12 @@ impl Record {
     }
 
     /// The field at `path` below this record.
-    // RENAME: field_at
-    pub fn at(&self, path: &[String]) -> Option<&Field> {
+    pub fn field_at(&self, path: &[String]) -> Option<&Field> {
         let (first, rest) = path.split_first()?;
         let field = self.fields.get(first)?;
         match &field.kind {
             _ if rest.is_empty() => Some(field),
-            Kind::Record(record) => record.at(rest),
+            Kind::Record(record) => record.field_at(rest),
             _ => None,
         }
     }

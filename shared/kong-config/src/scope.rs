@@ -46,8 +46,7 @@ impl ScopeKind {
     }
 
     /// The name for people.
-    // RENAME: display_name
-    pub fn readable(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         if self == Self::ConsumerGroup {
             "consumer group"
         } else {
@@ -96,7 +95,7 @@ impl Scope {
     pub fn describe(&self) -> String {
         let parts: Vec<_> = self
             .parts()
-            .map(|(part, text)| format!("{} {text}", part.readable()))
+            .map(|(part, text)| format!("{} {text}", part.display_name()))
             .collect();
         if parts.is_empty() {
             "global".to_owned()
@@ -259,8 +258,7 @@ impl<'a> Index<'a> {
     }
 
     /// Replaces each reference by its object's id. One that cannot be resolved stays unchanged.
-    // RENAME: resolve_ids
-    pub fn resolved(&self, scope: &Scope) -> Scope {
+    pub fn resolve_ids(&self, scope: &Scope) -> Scope {
         Scope::from_fn(|part| {
             scope
                 .get(part)
@@ -269,9 +267,8 @@ impl<'a> Index<'a> {
     }
 
     /// The scope without ids, where possible. Without a database, they can differ from node to node and from load to load.
-    // RENAME: to_portable
-    pub fn portable(&self, scope: &Scope) -> Scope {
-        let ids = self.resolved(scope);
+    pub fn to_portable(&self, scope: &Scope) -> Scope {
+        let ids = self.resolve_ids(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
             // A consumer without a username may still have a custom id.

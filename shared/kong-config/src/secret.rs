@@ -71,7 +71,9 @@ impl Secrets {
     fn mark_old_names(&mut self, record: &Record, path: &[String]) {
         for (name, alias) in &record.aliases {
             let is_secret = match &alias.target {
-                AliasTarget::At(new) => new.iter().any(|new| self.touches(&[path, new].concat())),
+                AliasTarget::At(new) => new
+                    .iter()
+                    .any(|new| self.overlaps_secret(&[path, new].concat())),
                 AliasTarget::Ignored | AliasTarget::Unknown => false,
             };
             if is_secret || alias.field.is_secret() {
@@ -98,8 +100,7 @@ impl Secrets {
     }
 
     /// Whether the value at `path` is secret or contains a secret.
-    // RENAME: overlaps_secret
-    pub fn touches(&self, path: &[String]) -> bool {
+    pub fn overlaps_secret(&self, path: &[String]) -> bool {
         self.paths.iter().any(|secret| overlap(secret, path))
     }
 
@@ -182,7 +183,7 @@ impl Secrets {
         };
         for (part, value) in inner {
             path.push(part);
-            if self.touches(path) {
+            if self.overlaps_secret(path) {
                 self.mask_below(path, value);
             }
             path.pop();

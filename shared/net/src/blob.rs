@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
@@ -36,8 +36,7 @@ impl<T: Into<Bytes>> From<T> for Blob {
 
 impl Blob {
     /// The content of a file that does not change any more. Blocks.
-    // RENAME: from_file
-    pub fn of(file: File) -> io::Result<Self> {
+    pub fn from_file(file: File) -> io::Result<Self> {
         let blob = Self::File {
             size: file.metadata()?.len(),
             file: Arc::new(file),
@@ -75,7 +74,7 @@ impl Blob {
     /// The pieces that messages carry. Each is read when the receiver is ready for it.
     pub fn pieces(&self) -> BoxStream<'static, Result<Bytes, Fault>> {
         match self.clone() {
-            Self::Memory(bytes) => stream::iter(pieces(&bytes).map(Ok)).boxed(),
+            Self::Memory(bytes) => stream::iter(chunks(&bytes).map(Ok)).boxed(),
             Self::File { file, size } => {
                 let read = move |offset| {
                     let file = file.clone();

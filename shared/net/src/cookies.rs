@@ -5,8 +5,7 @@
 use reqwest::header::{COOKIE, HeaderMap};
 
 /// The values of all cookies with this name, in the order of the request.
-// RENAME: find_all
-pub fn named<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
+pub fn find_all<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = headers
         .get_all(COOKIE)
         .iter()
@@ -36,6 +35,6 @@ mod tests {
             .map(|line| (COOKIE, HeaderValue::from_bytes(line).unwrap()))
             .collect();
 
-        assert_eq!(named(&headers, "own").collect::<Vec<_>>(), ["1", "a=b"]);
+        assert_eq!(find_all(&headers, "own").collect::<Vec<_>>(), ["1", "a=b"]);
     }
 }

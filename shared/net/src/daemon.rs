@@ -36,8 +36,7 @@ pub struct Daemon {
 impl Daemon {
     /// Runs until `serve` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
     /// for wrong usage. `command` is [`Self::command`], or built from it.
-    // RENAME: run_main
-    pub fn main_of<F>(
+    pub fn run_main<F>(
         self,
         command: Command,
         args: impl IntoIterator<Item = OsString>,
@@ -56,7 +55,7 @@ impl Daemon {
         };
         self.log_to_stderr(args.get_flag("log-json"));
         if let Some(token) = args.get_one::<String>("join-token") {
-            tls::give_join_token(token);
+            tls::set_join_token(token);
         }
         let config = args
             .get_one::<PathBuf>("config")
@@ -92,7 +91,7 @@ impl Daemon {
                     .value_parser(value_parser!(PathBuf))
                     .help("Its configuration, a TOML file"),
             )
-            .arg(token.env(tls::JOIN_TOKEN).hide_env_values(true))
+            .arg(token.env(tls::JOIN_TOKEN_VAR).hide_env_values(true))
             .arg(json.help("Log lines as JSON"))
     }
 

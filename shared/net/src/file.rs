@@ -18,21 +18,20 @@ pub fn replace(
     mode: u32,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut part = beside(path, mode)?;
+    let mut part = create_temp_beside(path, mode)?;
     fill(part.as_file_mut())?;
     commit(part, path)
 }
 
 /// A temporary file in the directory of `path`. Its name ends with `.part`.
-// RENAME: create_temp_beside
-pub fn beside(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
+pub fn create_temp_beside(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
     tempfile::Builder::new()
         .suffix(".part")
         .permissions(Permissions::from_mode(mode))
         .tempfile_in(directory(path))
 }
 
-/// Syncs a file of [`beside`], renames it to `path` and syncs the directory.
+/// Syncs a file of [`create_temp_beside`], renames it to `path` and syncs the directory.
 pub fn commit(part: NamedTempFile, path: &Path) -> io::Result<()> {
     part.as_file().sync_all()?;
     part.persist(path)?;

@@ -162,7 +162,7 @@ impl Dialer {
     pub fn check(&self, url: &str) -> Result<(), Fault> {
         endpoint::check_dial(
             url,
-            self.insecure || self.keys.as_ref().is_some_and(Keys::always),
+            self.insecure || self.keys.as_ref().is_some_and(Keys::always_encrypts),
         )?;
         if endpoint::is_encrypted(url) && self.keys.is_none() {
             let message =
@@ -183,7 +183,7 @@ impl Dialer {
             |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| unreachable(&e))?;
         let connected = self.connect_stream(uri, Alpn::Http, timeouts).await;
-        connected.map_err(|e| cause(&e).unwrap_or_else(|| unreachable(&e)))
+        connected.map_err(|e| find_fault(&e).unwrap_or_else(|| unreachable(&e)))
     }
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
@@ -220,7 +220,7 @@ impl Dialer {
                 .last()
                 .map(ToString::to_string)
                 .unwrap_or_default();
-            cause(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
+            find_fault(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
         })
     }
 
@@ -240,7 +240,7 @@ impl Dialer {
         let keys = self
             .keys
             .clone()
-            .filter(|keys| uri.scheme_str() == Some("https") || keys.always());
+            .filter(|keys| uri.scheme_str() == Some("https") || keys.always_encrypts());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
         Box::pin(async move {
@@ -274,8 +274,7 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 /// The first [`Fault`] among the causes of an error.
-// RENAME: find_fault
-pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
+pub fn find_fault(error: &(dyn Error + 'static)) -> Option<Fault> {
     causes(error).find_map(|cause| {
         // `io::Error::source` skips the error that it wraps.
         let wrapped = cause

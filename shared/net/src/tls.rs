@@ -32,8 +32,8 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 use x509_parser::certificate::X509Certificate;
 
-pub use authority::{Authority, LIFETIME, MEMBER, new_key};
-pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
+pub use authority::{Authority, CERTIFICATE_LIFETIME, MEMBER_DNS_NAME, new_key};
+pub use join::{JOIN_TOKEN_VAR, join_token, request_certificate, set_join_token};
 pub use keys::Keys;
 pub use material::Material;
 pub use presented::{CertificateStatus, VerifiedCertificate};

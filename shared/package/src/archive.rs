@@ -6,7 +6,7 @@ use flate2::bufread::MultiGzDecoder;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::tree::Tree;
 use super::{tar, zip};
 
@@ -44,7 +44,7 @@ pub(super) fn read<R: Read + Seek>(
             let mut first_block = [0; BLOCK];
             let len = fill(&mut bounded, &mut first_block).map_err(|e| read_error(&e, ""))?;
             if len < BLOCK || !(tar::is_header(&first_block) || first_block == [0; BLOCK]) {
-                return Err(refused(
+                return Err(packing_error(
                     Code::NOT_AN_ARCHIVE,
                     "the compressed content is not a tar",
                 ));
@@ -90,8 +90,8 @@ fn not_an_archive(head: &[u8]) -> Fault {
             format!("{name} archives are not supported"),
         )
         .hint("pack it again as .tar.gz or .zip"),
-        None if head.is_empty() => refused(Code::NOT_AN_ARCHIVE, "the file is empty"),
-        None => refused(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
+        None if head.is_empty() => packing_error(Code::NOT_AN_ARCHIVE, "the file is empty"),
+        None => packing_error(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
     }
 }
 
@@ -134,18 +134,18 @@ impl<R: Read> Read for BoundedReader<'_, R> {
 }
 
 pub(super) fn truncated(what: &str) -> Fault {
-    refused(
+    packing_error(
         Code::ARCHIVE_TRUNCATED,
         format!("the archive ends in the middle of {what}"),
     )
 }
 
 pub(super) fn corrupt(what: impl Into<String>) -> Fault {
-    refused(Code::ARCHIVE_CORRUPT, what)
+    packing_error(Code::ARCHIVE_CORRUPT, what)
 }
 
 pub(super) fn too_large() -> Fault {
-    refused(
+    packing_error(
         Code::ARCHIVE_TOO_LARGE,
         "the unpacked archive is larger than a plugin may be",
     )

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::refused;
+use super::error::packing_error;
 use super::layout::ArtifactFiles;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::tree::Tree;
@@ -98,7 +98,7 @@ impl Package {
 
     fn write_artifact(&self, out: &mut impl Write) -> io::Result<()> {
         write(
-            self.placed()
+            self.installed_files()
                 .map(|(path, bytes)| Ok((path, bytes.len() as u64, bytes))),
             out,
         )
@@ -167,7 +167,7 @@ impl Package {
 
     fn from_lua_artifact(bytes: &[u8]) -> Result<Self, Fault> {
         if bytes.len() as u64 > MAX_LUA_ARTIFACT_BYTES {
-            return Err(refused(
+            return Err(packing_error(
                 Code::ARCHIVE_TOO_LARGE,
                 "the artifact is larger than a release may be",
             ));

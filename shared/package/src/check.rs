@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Runtime;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::layout::ENTRY_POINTS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
 use super::{artifact, go, path, tree};
@@ -26,7 +26,7 @@ pub(super) fn check_plugin_files(
         .iter()
         .any(|(path, _)| ENTRY_POINTS.contains(&path.as_str()))
     {
-        return Err(refused(
+        return Err(packing_error(
             Code::NO_PLUGIN_FOUND,
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
@@ -94,7 +94,7 @@ fn check_totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Faul
     } else {
         return Ok(());
     };
-    Err(refused(Code::ARCHIVE_TOO_LARGE, message))
+    Err(packing_error(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Checks one extra module.
@@ -115,16 +115,16 @@ fn check_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
             quote_name(file),
             bytes.len()
         );
-        return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
+        return Err(packing_error(Code::ARCHIVE_TOO_LARGE, message));
     }
     if bytes.starts_with(BYTECODE_MAGIC) {
-        return Err(refused(
+        return Err(packing_error(
             Code::BYTECODE_NOT_ALLOWED,
             format!("{} is compiled Lua", quote_name(file)),
         ));
     }
     if path::normalize(file.as_bytes())? != *file || file.is_empty() || path::is_hidden(file) {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_INVALID,
             format!("{} cannot be a path in a release", quote_name(file)),
         ));
@@ -133,7 +133,7 @@ fn check_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
 }
 
 fn too_long(file: &str) -> Fault {
-    refused(
+    packing_error(
         Code::PATH_TOO_LONG,
         format!("{} is too long for an artifact", quote_name(file)),
     )
@@ -160,7 +160,7 @@ fn check_collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), F
                     quote_name(other),
                     quote_name(path)
                 );
-                return Err(refused(Code::CASE_COLLISION, message));
+                return Err(packing_error(Code::CASE_COLLISION, message));
             }
             // Only a directory may occur more than once.
             if is_file || is_other_file {

@@ -79,8 +79,7 @@ impl fmt::Display for Clash {
 }
 
 /// The modules that differ between `package` and one of `others`, or that one has in the directory of the other.
-// RENAME: find_clashes
-pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
+pub fn find_clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
     let release = OtherRelease::from(package);
     let mut clashes = Vec::new();
     for other in others.iter().filter(|other| other.plugin != release.plugin) {
@@ -122,7 +121,7 @@ mod tests {
             package("mine", &[("resty/a.lua", "3")]),
             package("third", &[("kong/plugins/mine/extra.lua", "1")]),
         ];
-        let found = clashes(&mine, &others.each_ref().map(OtherRelease::from));
+        let found = find_clashes(&mine, &others.each_ref().map(OtherRelease::from));
         let found: Vec<_> = found
             .iter()
             .map(|c| (c.path.as_str(), c.other.as_str()))

@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
+use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
 use serde::Deserialize;
 
-use super::{Package, check, refused, sort_and_hash};
+use super::{Package, check, packing_error, sort_and_hash};
 
 /// Its path below `kong/plugins/NAME`.
-// RENAME: DECLARATION_FILE
-pub const DECLARATION: &str = "kctl.toml";
+pub const DECLARATION_FILE: &str = "kctl.toml";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,9 +36,8 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`.
-    // RENAME: nginx_settings
-    pub fn nginx(&self) -> Result<Vec<NginxSetting>, Fault> {
-        self.file(DECLARATION)
+    pub fn nginx_settings(&self) -> Result<Vec<NginxSetting>, Fault> {
+        self.file(DECLARATION_FILE)
             .map_or(Ok(Vec::new()), parse_declaration)
     }
 
@@ -48,21 +46,21 @@ impl Package {
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE`.
     pub fn with_nginx(mut self, additions: &[NginxSetting]) -> Result<Self, Fault> {
-        let mut settings = self.nginx()?;
+        let mut settings = self.nginx_settings()?;
         settings.retain(|old| !additions.iter().any(|new| new.contradicts(old)));
         settings.extend(additions.iter().cloned());
         normalize_settings(&mut settings)?;
-        if settings == self.nginx()? {
+        if settings == self.nginx_settings()? {
             return Ok(self);
         }
 
         let others = self
             .files
             .into_iter()
-            .filter(|file| file.entry.path != DECLARATION)
+            .filter(|file| file.entry.path != DECLARATION_FILE)
             .map(|file| (file.entry.path, file.bytes));
         let mut files: Vec<_> = others
-            .chain([(DECLARATION.to_owned(), to_toml(&settings).into_bytes())])
+            .chain([(DECLARATION_FILE.to_owned(), to_toml(&settings).into_bytes())])
             .collect();
         files.sort();
         check::check_plugin_files(&self.plugin, &files)?;
@@ -98,7 +96,7 @@ fn normalize_settings(settings: &mut Vec<NginxSetting>) -> Result<(), Fault> {
             settings.len()
         )));
     }
-    match contradiction(settings.iter()) {
+    match find_contradiction(settings.iter()) {
         Some((one, other)) => Err(invalid(&format!(
             "`{one}` and `{other}` contradict each other"
         ))),
@@ -121,9 +119,9 @@ fn to_toml(settings: &[NginxSetting]) -> String {
 }
 
 fn invalid(why: &str) -> Fault {
-    refused(
+    packing_error(
         Code::DECLARATION_INVALID,
-        format!("{DECLARATION}: {}", why.trim()),
+        format!("{DECLARATION_FILE}: {}", why.trim()),
     )
 }
 
@@ -137,19 +135,21 @@ mod tests {
             "handler.lua".to_owned(),
             b"return { VERSION = \"1.0.0\" }".to_vec(),
         )];
-        files.extend(declaration.map(|text| (DECLARATION.to_owned(), text.as_bytes().to_vec())));
+        files.extend(
+            declaration.map(|text| (DECLARATION_FILE.to_owned(), text.as_bytes().to_vec())),
+        );
         Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
 
     #[test]
     fn settings_can_be_declared_and_added() {
-        assert_eq!(package(None).nginx(), Ok(vec![]));
-        assert_eq!(package(Some("")).nginx(), Ok(vec![]));
+        assert_eq!(package(None).nginx_settings(), Ok(vec![]));
+        assert_eq!(package(Some("")).nginx_settings(), Ok(vec![]));
 
         let text = "[nginx]\nnginx_http_lua_shared_dict = [\"b 1m\", \"a 1m\"]\nnginx_http_etag = \"off\"\n";
         let declared = package(Some(text));
         let settings_of = |p: &Package| {
-            p.nginx()
+            p.nginx_settings()
                 .unwrap()
                 .iter()
                 .map(ToString::to_string)
@@ -178,12 +178,12 @@ mod tests {
 
         let same = declared
             .clone()
-            .with_nginx(&declared.nginx().unwrap())
+            .with_nginx(&declared.nginx_settings().unwrap())
             .unwrap();
         assert_eq!(same, declared, "nothing new, nothing changed");
 
         let read_back = Package::from_artifact(&added.to_artifact()).unwrap();
-        assert_eq!(read_back.nginx(), added.nginx());
+        assert_eq!(read_back.nginx_settings(), added.nginx_settings());
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
             "[nginx]\nnginx_http_lua_shared_dict = [\"a 1m\", \"a 2m\"]",
         ] {
             assert_eq!(
-                package(Some(text)).nginx().unwrap_err().code,
+                package(Some(text)).nginx_settings().unwrap_err().code,
                 Code::DECLARATION_INVALID,
                 "{text}"
             );

@@ -79,7 +79,7 @@ pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
 
 fn files_by_path(package: &Package) -> BTreeMap<String, &PackagedFile> {
     package
-        .placed()
+        .installed_files()
         .map(|(path, _)| path)
         .zip(package.files.iter().chain(&package.extras))
         .collect()

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{Ancestors, Target};
 use super::tree::{Body, Tree, escaping_link_error};
@@ -43,7 +43,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
     while let Some(dir) = pending.pop() {
         if pending.len() > MAX_ENTRIES {
             let message = format!("more than {MAX_ENTRIES} directories");
-            return Err(refused(Code::TOO_MANY_ENTRIES, message));
+            return Err(packing_error(Code::TOO_MANY_ENTRIES, message));
         }
 
         for entry in sorted_entries(&dir.disk_path)? {
@@ -147,11 +147,11 @@ fn read_file(
             "{} is neither a file nor a directory",
             quote_name(&path_text)
         );
-        return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
+        return Err(packing_error(Code::SPECIAL_FILE_NOT_ALLOWED, message));
     }
     if metadata.permissions().mode() & archive::SET_ID_BITS != 0 {
         let message = format!("{} is set-user-id or set-group-id", quote_name(&path_text));
-        return Err(refused(Code::MODE_NOT_ALLOWED, message));
+        return Err(packing_error(Code::MODE_NOT_ALLOWED, message));
     }
     if !Tree::should_read(&path_text) {
         return tree.add_unread_file(tree_path, Body::Irrelevant);
@@ -161,7 +161,7 @@ fn read_file(
     let opened_metadata = handle.metadata().map_err(to_fault)?;
     // If a link had replaced the file in between, the open would have followed it.
     if (opened_metadata.dev(), opened_metadata.ino()) != (metadata.dev(), metadata.ino()) {
-        return Err(refused(
+        return Err(packing_error(
             Code::FILE_CHANGED,
             format!("{} was replaced while it was read", quote_name(&path_text)),
         ));
@@ -177,7 +177,7 @@ fn read_file(
         &mut handle.take(opened_metadata.len() + 1),
     )?;
     if bytes_read != opened_metadata.len() {
-        return Err(refused(
+        return Err(packing_error(
             Code::FILE_CHANGED,
             format!("{} was written while it was read", quote_name(&path_text)),
         ));

@@ -8,8 +8,7 @@ const MAX_NAME_CHARS: usize = 120;
 const MAX_LISTED_NAMES: usize = 20;
 
 /// An error with the usual hint for its code.
-// RENAME: packing_error
-pub fn refused(code: Code, message: impl Into<String>) -> Fault {
+pub fn packing_error(code: Code, message: impl Into<String>) -> Fault {
     let hint = default_hint(&code);
     Fault::new(code, message).hint(hint)
 }
@@ -100,8 +99,7 @@ fn default_hint(code: &Code) -> &'static str {
 ///
 /// # Errors
 /// `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`.
-// RENAME: parse_plugin_name
-pub fn plugin_name(name: &str) -> Result<PluginName, Fault> {
+pub fn parse_plugin_name(name: &str) -> Result<PluginName, Fault> {
     PluginName::parse(name).map_err(|e| {
         let hint = match e.code {
             Code::PLUGIN_BUNDLED => {

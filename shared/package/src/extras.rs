@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::layout::ENTRY_POINTS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
@@ -18,7 +18,7 @@ use super::source::LoadOptions;
 use super::{Package, check, path, sort_and_hash};
 
 pub(super) use shadow::is_in_every_kong;
-pub use shadow::{module_name, refuse_shadows, shadows};
+pub use shadow::{ensure_no_shadows, find_shadowed_kong, module_name};
 
 type Files = Vec<(String, Vec<u8>)>;
 
@@ -41,7 +41,7 @@ impl Package {
 /// Checks whether a path can be an extra module of `plugin`.
 pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), Fault> {
     let invalid = |why: &str| {
-        Err(refused(
+        Err(packing_error(
             Code::MODULE_INVALID,
             format!("{} {why}", quote_name(file)),
         ))
@@ -60,7 +60,7 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
                 "{} belongs to a plugin that comes with Kong",
                 quote_name(file)
             );
-            return Err(refused(Code::PLUGIN_BUNDLED, message));
+            return Err(packing_error(Code::PLUGIN_BUNDLED, message));
         }
         if ENTRY_POINTS.contains(&place.rest) {
             let message = format!("{} belongs to another plugin", quote_name(file));
@@ -78,8 +78,7 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
 /// Those of [`super::load`] and [`Package::with_extras`]; `NO_MODULES_FOUND`, `NOT_A_DEPENDENCY`,
 /// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`, `MODULE_CONFLICT` for two modules with one
 /// name and different content, and `MODULE_SHADOWS` unless that is allowed.
-// RENAME: add_dependencies
-pub fn gather(
+pub fn add_dependencies(
     package: Package,
     dependencies: &[PathBuf],
     options: &LoadOptions,
@@ -161,7 +160,7 @@ fn read_dependency(
             .hint("give its .rock, or a directory or archive with its rockspec"));
     }
     if !options.allow_shadow {
-        refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs)
+        ensure_no_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs)
             .map_err(prefix_name)?;
     }
     Ok(files)

@@ -23,14 +23,14 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP};
+use kctl_shared::spec::{Architecture, DUMP_FILE};
 use sha2::{Digest as _, Sha256};
 
 use super::archive::{fill, read_error, truncated};
 use super::artifact::{self, BLOCK, ExecutableSink, OTHER_BYTES, not_canonical};
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
-use super::{DECLARATION, Package, PackagedFile, hash_tree, rock};
+use super::{DECLARATION_FILE, Package, PackagedFile, hash_tree, rock};
 pub use dump::Dump;
 pub(super) use find::is_relevant_file;
 pub use find::load;
@@ -49,14 +49,16 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
 fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     match Architecture::of_executable(plugin, path) {
         Some(_) => check_size_limit(path, size, MAX_EXECUTABLE),
-        None if [DUMP, DECLARATION].contains(&path) => check_size_limit(path, size, MAX_FILE_BYTES),
+        None if [DUMP_FILE, DECLARATION_FILE].contains(&path) => {
+            check_size_limit(path, size, MAX_FILE_BYTES)
+        }
         None => {
             let message = format!(
-                "{} cannot be a file of a plugin that has a {DUMP}",
+                "{} cannot be a file of a plugin that has a {DUMP_FILE}",
                 quote_name(path)
             );
             Err(Fault::new(Code::PATH_INVALID, message)
-                .hint(format!("if the plugin is in Lua, delete {DUMP}")))
+                .hint(format!("if the plugin is in Lua, delete {DUMP_FILE}")))
         }
     }
 }
@@ -75,11 +77,15 @@ fn check_size_limit(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
 
 /// Of an executable, `bytes` may be only the beginning.
 fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fault> {
-    if path == DUMP {
-        let dump = Dump::parse(bytes).map_err(|why| not_canonical(&format!("{DUMP} {why}")))?;
+    if path == DUMP_FILE {
+        let dump =
+            Dump::parse(bytes).map_err(|why| not_canonical(&format!("{DUMP_FILE} {why}")))?;
         if dump.name() != plugin.as_str() {
-            let message = format!("{DUMP} describes {}, not {plugin}", quote_name(dump.name()));
-            return Err(refused(Code::NAME_MISMATCH, message));
+            let message = format!(
+                "{DUMP_FILE} describes {}, not {plugin}",
+                quote_name(dump.name())
+            );
+            return Err(packing_error(Code::NAME_MISMATCH, message));
         }
     }
     match Architecture::of_executable(plugin, path) {
@@ -98,7 +104,7 @@ fn require_executable<'a>(
         return Ok(());
     }
     Err(not_canonical(&format!(
-        "it has a {DUMP}, but no executable"
+        "it has a {DUMP_FILE}, but no executable"
     )))
 }
 
@@ -111,7 +117,7 @@ pub(super) fn plugin_of_artifact(first_block: &[u8]) -> Option<PluginName> {
     let name = str::from_utf8(&path)
         .ok()?
         .strip_prefix("kong/plugins/")?
-        .strip_suffix(DUMP)?;
+        .strip_suffix(DUMP_FILE)?;
     PluginName::parse(name.strip_suffix('/')?).ok()
 }
 
@@ -243,7 +249,7 @@ pub fn write_artifact(dir: &Path, plugin: &PluginName, out: &mut impl Write) -> 
     artifact::write(files.into_iter().map(open), out)
 }
 
-/// The name of the file and of the folder of [`archive`].
+/// The name of the file and of the folder of [`write_archive`].
 pub fn stem(package: &Package) -> String {
     format!("{}-{}", package.plugin, package.version)
 }
@@ -252,8 +258,7 @@ pub fn stem(package: &Package) -> String {
 ///
 /// # Errors
 /// None in practice: it writes to memory.
-// RENAME: write_archive
-pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
+pub fn write_archive(package: &Package) -> io::Result<Vec<u8>> {
     let gz = ::flate2::GzBuilder::new()
         .mtime(0)
         .write(Vec::new(), ::flate2::Compression::fast());

@@ -84,7 +84,7 @@ pub fn import(
     let LoadedPackage {
         package,
         dependencies,
-        oddities,
+        warnings: oddities,
         ..
     } = sources.pack(options)?;
 

@@ -5,8 +5,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
-use kctl_shared::spec::Shipped;
-use kctl_shared::version::kong_line;
+use kctl_shared::spec::KongLibraries;
+use kctl_shared::version::kong_major_minor;
 use serde::{Deserialize, Serialize};
 
 /// A major and a minor number.
@@ -39,7 +39,7 @@ static VERSIONS_BY_MODULE: LazyLock<HashMap<&str, Vec<RangeInclusive<MajorMinor>
 /// Parses `2.8-3.3`, or `3.4-` for a module that Kong still has.
 fn parse_range(text: &str) -> Option<RangeInclusive<MajorMinor>> {
     let (from, to) = text.split_once('-')?;
-    Some(kong_line(from)?..=kong_line(to).unwrap_or((u16::MAX, 0)))
+    Some(kong_major_minor(from)?..=kong_major_minor(to).unwrap_or((u16::MAX, 0)))
 }
 
 /// A version of Kong, with what a node reported about it.
@@ -48,7 +48,7 @@ pub struct KnownKong {
     /// `3.9`, `3.9.1`, `3.4.3.5-enterprise-edition`.
     pub version: String,
     pub line: MajorMinor,
-    pub shipped: Arc<Shipped>,
+    pub shipped: Arc<KongLibraries>,
 }
 
 impl KnownKong {
@@ -56,10 +56,10 @@ impl KnownKong {
     pub const NEWEST: MajorMinor = (3, 9);
 
     /// `None` if `version` does not begin with two numbers.
-    pub fn new(version: &str, shipped: Arc<Shipped>) -> Option<Self> {
+    pub fn new(version: &str, shipped: Arc<KongLibraries>) -> Option<Self> {
         Some(Self {
             version: version.to_owned(),
-            line: kong_line(version)?,
+            line: kong_major_minor(version)?,
             shipped,
         })
     }
@@ -74,8 +74,7 @@ impl KnownKong {
     }
 
     /// Whether this Kong has the module. `NAME.init` is the same as `NAME`.
-    // RENAME: has_module
-    pub fn has(&self, module: &str) -> bool {
+    pub fn has_module(&self, module: &str) -> bool {
         self.has_file_for(module)
             || module
                 .strip_suffix(".init")
@@ -95,12 +94,11 @@ impl KnownKong {
 
     /// Whether a plugin of that name comes with this Kong.
     pub fn bundles(&self, plugin: &str) -> bool {
-        self.has(&format!("kong.plugins.{plugin}.handler"))
+        self.has_module(&format!("kong.plugins.{plugin}.handler"))
     }
 
     /// Whether `module` came to Kong only after `removed_module` had left it, so that it may be its replacement.
-    // RENAME: may_replace
-    pub fn succeeds(module: &str, removed_module: &str) -> bool {
+    pub fn may_replace(module: &str, removed_module: &str) -> bool {
         let first_range = VERSIONS_BY_MODULE
             .get(module)
             .and_then(|ranges| ranges.first());
@@ -113,9 +111,8 @@ impl KnownKong {
     }
 
     /// Whether any version in the tables has the module.
-    // RENAME: any_version_has
-    pub fn any_has(module: &str) -> bool {
-        VERSIONS_BY_MODULE.contains_key(module) || Self::of_line(OLDEST).has(module)
+    pub fn any_version_has(module: &str) -> bool {
+        VERSIONS_BY_MODULE.contains_key(module) || Self::of_line(OLDEST).has_module(module)
     }
 }
 
@@ -151,7 +148,9 @@ mod tests {
             ("table.new", "3.4", true),
         ] {
             assert_eq!(
-                KnownKong::new(version, Arc::default()).unwrap().has(name),
+                KnownKong::new(version, Arc::default())
+                    .unwrap()
+                    .has_module(name),
                 is_present,
                 "{name} {version}"
             );
@@ -165,17 +164,17 @@ mod tests {
             .into();
         let kong = KnownKong::new(
             "3.9.1.2",
-            Shipped {
+            KongLibraries {
                 modules,
-                ..Shipped::default()
+                ..KongLibraries::default()
             }
             .into(),
         )
         .unwrap();
         assert!(kong.bundles("paid"));
-        assert!(kong.has("resty.kafka"));
-        assert!(kong.has("ffi"));
+        assert!(kong.has_module("resty.kafka"));
+        assert!(kong.has_module("ffi"));
         assert!(!kong.bundles("key-auth"));
-        assert!(!kong.has("resty.http"));
+        assert!(!kong.has_module("resty.http"));
     }
 }

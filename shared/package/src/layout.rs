@@ -23,7 +23,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{plugin_name, quote_name, refused};
+use super::error::{packing_error, parse_plugin_name, quote_name};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_in_plugin_error};
 use super::{LoadOptions, archive, artifact, naming, path};
@@ -209,7 +209,7 @@ fn extract_plugin(
 
     let is_bare = chosen.layout == Layout::Bare;
     let plugin = if !is_bare {
-        plugin_name(&chosen.name)?
+        parse_plugin_name(&chosen.name)?
     } else if let Some(name) = &query.options.name {
         name.clone()
     } else {
@@ -308,7 +308,7 @@ pub(super) fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
                 "it contains neither a handler.lua nor a schema.lua of a plugin",
             ));
         }
-        [one] => plugin_name(one)?,
+        [one] => parse_plugin_name(one)?,
         _ => return Err(artifact::not_canonical("it contains two plugins")),
     };
 
@@ -439,18 +439,18 @@ fn explain_missing_plugin(tree: &Tree) -> Fault {
 }
 
 fn no_plugin_error(why: &str) -> Fault {
-    refused(Code::NO_PLUGIN_FOUND, why)
+    packing_error(Code::NO_PLUGIN_FOUND, why)
 }
 
 fn native_library_error(path: &str) -> Fault {
-    refused(
+    packing_error(
         Code::NATIVE_NOT_ALLOWED,
         format!("{} is a native library", quote_name(path)),
     )
 }
 
 pub(super) fn too_large(path: &str, size: u64) -> Fault {
-    refused(
+    packing_error(
         Code::ARCHIVE_TOO_LARGE,
         format!(
             "{} ({size} bytes) is too large for a release",

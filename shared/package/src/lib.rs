@@ -49,14 +49,14 @@ use kctl_shared::proto::v1::RockOrigin;
 use kctl_shared::spec::{Architecture, Runtime};
 
 pub use archive::check_archive;
-pub use clashes::{Clash, OtherRelease, clashes};
-pub use declaration::DECLARATION;
-pub use error::{plugin_name, refused};
-pub use extras::{gather, module_name, refuse_shadows, shadows};
+pub use clashes::{Clash, OtherRelease, find_clashes};
+pub use declaration::DECLARATION_FILE;
+pub use error::{packing_error, parse_plugin_name};
+pub use extras::{add_dependencies, ensure_no_shadows, find_shadowed_kong, module_name};
 pub use hash::{hash_release, hash_tree};
 pub use import::{ImportedPackage, import};
 pub use known_kong::KnownKong;
-pub use lua::{Mention, Require, Scan, Span, Token, tokens, visit_strings};
+pub use lua::{Mention, Require, Scan, Span, Token, tokenize, visit_strings};
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
@@ -150,8 +150,7 @@ impl Package {
     }
 
     /// All files with their paths relative to a Lua root, in the order of the artifact.
-    // RENAME: installed_files
-    pub fn placed(&self) -> impl Iterator<Item = (String, &[u8])> {
+    pub fn installed_files(&self) -> impl Iterator<Item = (String, &[u8])> {
         let plugin_files = self.files.iter().map(|file| {
             (
                 artifact::full_path(&self.plugin, &file.entry.path),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use blocks::{Block, Blocks};
 pub use data::visit_strings;
-pub use tokens::{Span, Token, tokens};
+pub use tokens::{Span, Token, tokenize};
 
 /// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work on hostile input.
 const MAX_SCAN: usize = 256 * 1024;
@@ -89,7 +89,7 @@ const WATCHED_FUNCTIONS: &[&str] = &[
 impl Scan {
     /// Scans a chunk. Accepts any bytes.
     pub fn of(source: &[u8]) -> Self {
-        let (tokens, spans) = tokens(&source[..source.len().min(MAX_SCAN)]);
+        let (tokens, spans) = tokenize(&source[..source.len().min(MAX_SCAN)]);
         let mut scanner = Scanner {
             tokens: &tokens,
             ..Scanner::default()

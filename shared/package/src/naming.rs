@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
 use super::Package;
-use super::error::{plugin_name, quote_name, refused};
+use super::error::{packing_error, parse_plugin_name, quote_name};
 use super::lua::Scan;
 use super::path::file_name;
 use super::rockspec::Rockspec;
@@ -118,7 +118,7 @@ pub(super) fn guess_name(
 
     // Only invalid syntax moves on to the next candidate. A reserved or bundled name is an error.
     for candidate in &candidates {
-        match plugin_name(candidate) {
+        match parse_plugin_name(candidate) {
             Err(e) if e.code == Code::NAME_INVALID => {}
             parsed => return parsed,
         }
@@ -126,7 +126,7 @@ pub(super) fn guess_name(
     let detail = candidates.first().map_or(String::new(), |c| {
         format!("; {} is not a valid name", quote_name(c))
     });
-    Err(refused(
+    Err(packing_error(
         Code::NAME_UNKNOWN,
         format!("cannot find the plugin's name{detail}"),
     ))

@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::MAX_PATH;
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
@@ -49,14 +49,14 @@ pub(super) fn file_name(path: &str) -> &str {
 
 /// Whether the file is a plugin's declaration, in any directory.
 pub(super) fn is_declaration(path: &str) -> bool {
-    file_name(path) == super::DECLARATION
+    file_name(path) == super::DECLARATION_FILE
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
 pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
     let name = || quote_name(&String::from_utf8_lossy(raw));
     if raw.len() > MAX_PATH {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_TOO_LONG,
             format!(
                 "{} has {} bytes, but at most {MAX_PATH} are allowed",
@@ -66,32 +66,32 @@ pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
         ));
     }
     if raw.contains(&0) {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{} has a NUL byte in its name", name()),
         ));
     }
 
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(refused(
+        return Err(packing_error(
             Code::NAME_NOT_UTF8,
             format!("the name {} is not UTF-8", name()),
         ));
     };
     if text.starts_with('/') {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{} is an absolute path", name()),
         ));
     }
     if text.contains('\\') {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{} has a backslash in its name", name()),
         ));
     }
     if text.chars().any(char::is_control) {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_INVALID,
             format!("{} has a control character in its name", name()),
         ));
@@ -99,7 +99,7 @@ pub(super) fn normalize(raw: &[u8]) -> Result<String, Fault> {
 
     let parts: Vec<&str> = parts(text).filter(|part| *part != ".").collect();
     if parts.contains(&"..") {
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{} leads out of the archive", name()),
         ));

@@ -10,7 +10,7 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::layout::{ENTRY_POINTS, Listing, Search, SourceKind, plugin_of_entry_point, too_large};
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
@@ -270,7 +270,7 @@ fn list_built_rock(tree: &Tree) -> Result<Listing, Fault> {
         .find(|p| p.starts_with("lib/") && path::is_native_library(p))
     {
         let message = format!("{} is a native library", quote_name(native));
-        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
     }
     Ok(list_files_below(tree, "lua/"))
 }
@@ -292,7 +292,7 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     }
     if let Some(module) = &spec.native {
         let message = format!("its module {} is built from C", quote_name(module));
-        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(packing_error(Code::NATIVE_NOT_ALLOWED, message));
     }
 
     let bases = Search::new(tree, SourceKind::Archive).base_dirs(tree, spec);
@@ -304,13 +304,13 @@ fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     };
 
     let mut listing = Listing::new();
-    for (module, file) in spec.placed() {
+    for (module, file) in spec.installed_modules() {
         let Some(path) = find_in_tree(file) else {
             let message = format!(
                 "the rockspec lists {}, which does not exist",
                 quote_name(file)
             );
-            return Err(refused(Code::ROCKSPEC_MODULE_MISSING, message));
+            return Err(packing_error(Code::ROCKSPEC_MODULE_MISSING, message));
         };
         listing.push((module, path));
     }

@@ -45,8 +45,7 @@ fn lua_string(text: &str) -> String {
 }
 
 /// The rockspec of a release, its modules as they lie below `kong/plugins/NAME`.
-// RENAME: write_rockspec
-pub fn rockspec(package: &Package) -> String {
+pub fn write_rockspec(package: &Package) -> String {
     let others = install_lines(package);
     let install = if others.is_empty() {
         String::new()
@@ -147,12 +146,11 @@ impl<'a> Manifest<'a> {
 ///
 /// # Errors
 /// None in practice: it writes to memory.
-// RENAME: write_rock
-pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
-    let spec = rockspec(package);
+pub fn write_rock(package: &Package) -> io::Result<Vec<u8>> {
+    let spec = write_rockspec(package);
     let spec_name = format!("{}.rockspec", stem(package));
     let modules: Vec<(String, &[u8])> = package
-        .placed()
+        .installed_files()
         .map(|(path, bytes)| (format!("lua/{path}"), bytes))
         .collect();
     let mut manifest = Manifest::default();
@@ -180,8 +178,7 @@ pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// A path that occurs twice.
-// RENAME: write_source_rock
-pub fn source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
+pub fn write_source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
     let stored = SimpleFileOptions::default().compression_method(::zip::CompressionMethod::Stored);
     zip(
         files
@@ -214,17 +211,16 @@ pub fn md5(bytes: &[u8]) -> String {
 ///
 /// # Errors
 /// A path longer than tar's 100 bytes would need an extension that old tools lack.
-// RENAME: write_archive
-pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
+pub fn write_archive(package: &Package) -> io::Result<Vec<u8>> {
     let root = stem(package);
     let gz = ::flate2::GzBuilder::new()
         .mtime(0)
         .write(Vec::new(), ::flate2::Compression::best());
-    let spec = rockspec(package);
+    let spec = write_rockspec(package);
     let mut entries = vec![(format!("{root}/{root}.rockspec"), spec.as_bytes())];
     entries.extend(
         package
-            .placed()
+            .installed_files()
             .map(|(path, bytes)| (format!("{root}/{path}"), bytes)),
     );
     tar(entries, gz)?.finish()

@@ -15,7 +15,7 @@ mod value;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::{naming, path};
 pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
@@ -35,7 +35,7 @@ pub struct NoEvaluator;
 
 impl Evaluator for NoEvaluator {
     fn evaluate(&self, _: &str, _: &[u8]) -> Result<RockspecGlobals, Fault> {
-        Err(refused(
+        Err(packing_error(
             Code::ROCKSPEC_UNREAD,
             "there is no Lua here to read it",
         ))
@@ -68,8 +68,7 @@ pub(super) struct Rockspec {
     /// Why kctl cannot follow it: it needs commands to be run.
     pub refusal: Option<Fault>,
     /// Harmless mistakes: (rule, sentence).
-    // RENAME: warnings
-    pub oddities: Vec<(Code, String)>,
+    pub warnings: Vec<(Code, String)>,
 }
 
 /// One rockspec of a tree: its contents, or why it could not be read.
@@ -152,11 +151,11 @@ impl Rockspec {
         let short_stem = strip_kong_prefix(&stem);
         let short_package = strip_kong_prefix(&package);
         if short_stem == short_package || short_stem.starts_with(&format!("{short_package}-")) {
-            self.oddities
+            self.warnings
                 .push((Code::ROCKSPEC_VERSION_MISMATCH, message));
             return Ok(());
         }
-        Err(refused(Code::ROCKSPEC_NAME_MISMATCH, message))
+        Err(packing_error(Code::ROCKSPEC_NAME_MISMATCH, message))
     }
 
     /// Names of the plugins whose handler or schema it lists.
@@ -179,15 +178,14 @@ impl Rockspec {
     /// (path below `kong/plugins/NAME`, file relative to the sources) of one plugin's modules.
     pub fn files<'a>(&'a self, plugin: &'a str) -> impl Iterator<Item = (String, &'a str)> {
         let plugin_dir = format!("kong/plugins/{plugin}/");
-        self.placed().filter_map(move |(path, file)| {
+        self.installed_modules().filter_map(move |(path, file)| {
             Some((path.strip_prefix(&plugin_dir)?.to_owned(), file))
         })
     }
 
     /// (path below a Lua root, file relative to the sources) of all modules, as LuaRocks places them: init.lua keeps
     /// its name.
-    // RENAME: installed_modules
-    pub fn placed(&self) -> impl Iterator<Item = (String, &str)> {
+    pub fn installed_modules(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
             let is_init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";

@@ -12,7 +12,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
-use super::error::{plugin_name, quote_names, refused};
+use super::error::{packing_error, parse_plugin_name, quote_names};
 use super::layout::{self, ChosenPlugin, Outcome, Query, RockspecVersion, SourceKind};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
@@ -52,7 +52,7 @@ impl LoadOptions {
             .filter(|version| !naming::is_version(version))
         {
             None => Ok(()),
-            Some(version) => Err(refused(
+            Some(version) => Err(packing_error(
                 Code::VERSION_INVALID,
                 format!("{version:?} is not a valid version"),
             )),
@@ -79,8 +79,7 @@ pub struct LoadedPackage {
     /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
     /// Harmless mistakes in the rockspec: (rule, sentence).
-    // RENAME: warnings
-    pub oddities: Vec<(Code, String)>,
+    pub warnings: Vec<(Code, String)>,
 }
 
 impl From<Package> for LoadedPackage {
@@ -90,7 +89,7 @@ impl From<Package> for LoadedPackage {
             package,
             origins: Vec::new(),
             dependencies: Vec::new(),
-            oddities: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 }
@@ -136,7 +135,7 @@ pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<S
         return read_directory(path, &real_path, options, lua);
     }
     if !metadata.is_file() {
-        return Err(refused(
+        return Err(packing_error(
             Code::NOT_AN_ARCHIVE,
             format!("{path_text} is neither a file nor a directory"),
         ));
@@ -191,7 +190,7 @@ fn read_directory(
         // The name of a bare plugin was a guess, so start again with the rockspec's name.
         if chosen.is_bare && options.name.is_none() && chosen.plugin.as_str() != parent.plugin {
             let with_name = LoadOptions {
-                name: Some(plugin_name(&parent.plugin)?),
+                name: Some(parse_plugin_name(&parent.plugin)?),
                 ..options.clone()
             };
             return read(path, &with_name, lua);
@@ -209,7 +208,7 @@ pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
         return Ok(());
     }
     let message = format!("the file has {archive} bytes, but at most {MAX_COMPRESSED} are allowed");
-    Err(refused(Code::ARCHIVE_TOO_LARGE, message))
+    Err(packing_error(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpack_budget` bytes.
@@ -342,8 +341,7 @@ fn newer_of(code: Option<String>, rockspec: String) -> String {
 
 impl Sources {
     /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
-    // RENAME: ambiguous_names
-    pub fn several(&self) -> Option<&[String]> {
+    pub fn ambiguous_names(&self) -> Option<&[String]> {
         if let Outcome::Several(names) = &self.outcome {
             Some(names)
         } else {
@@ -380,7 +378,7 @@ impl Sources {
             }
             Outcome::Inner { stem, .. } => {
                 let message = format!("{stem:?} is an archive in an archive in an archive");
-                return Err(refused(Code::ARCHIVE_NESTED, message));
+                return Err(packing_error(Code::ARCHIVE_NESTED, message));
             }
         };
 
@@ -395,7 +393,7 @@ impl Sources {
             ..Package::new(plugin, files)?
         };
         // Rejects an invalid kctl.toml.
-        package.nginx()?;
+        package.nginx_settings()?;
 
         let origins = extra_modules
             .iter()
@@ -420,13 +418,13 @@ impl Sources {
             package.version = version;
         }
         let (dependencies, oddities) = rockspec
-            .map(|spec| (spec.dependencies, spec.oddities))
+            .map(|spec| (spec.dependencies, spec.warnings))
             .unwrap_or_default();
         Ok(LoadedPackage {
             package,
             origins,
             dependencies,
-            oddities,
+            warnings: oddities,
         })
     }
 }

@@ -11,7 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::codes::Code;
 
 use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
@@ -144,14 +144,14 @@ fn read_entry(
     let is_directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
     if mode & SET_ID_BITS != 0 && !is_directory {
-        return Err(refused(
+        return Err(packing_error(
             Code::MODE_NOT_ALLOWED,
             format!("{} is set-user-id or set-group-id", quoted_path()),
         ));
     }
 
     let reject_special = |what: &str| {
-        Err(refused(
+        Err(packing_error(
             Code::SPECIAL_FILE_NOT_ALLOWED,
             format!("{} is {what}", quoted_path()),
         ))
@@ -188,7 +188,7 @@ fn read_entry(
             };
             tree.add_link(&path, &target)
         }
-        EntryType::Link => Err(refused(
+        EntryType::Link => Err(packing_error(
             Code::LINK_NOT_ALLOWED,
             format!("{} is a hard link to another file", quoted_path()),
         )),
@@ -208,7 +208,7 @@ fn read_name(header: &Header) -> Result<Vec<u8>, Fault> {
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
         let name = quote_name(&String::from_utf8_lossy(&field[..end]));
-        return Err(refused(
+        return Err(packing_error(
             Code::PATH_ESCAPE,
             format!("{name} has a NUL byte in its name"),
         ));

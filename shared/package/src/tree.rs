@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::{archive, go, path};
 
@@ -233,7 +233,7 @@ impl Tree {
         if entry_count <= MAX_ENTRIES {
             return Ok(());
         }
-        Err(refused(
+        Err(packing_error(
             Code::TOO_MANY_ENTRIES,
             format!("more than {MAX_ENTRIES} entries"),
         ))
@@ -241,7 +241,7 @@ impl Tree {
 
     fn insert(&mut self, path: String, node: Node) -> Result<(), Fault> {
         if path.is_empty() {
-            return Err(refused(
+            return Err(packing_error(
                 Code::PATH_INVALID,
                 "a file or link has an empty name",
             ));
@@ -267,7 +267,7 @@ impl Tree {
                         quote_name(path),
                         quote_name(base_dir)
                     );
-                    return Err(refused(Code::LINK_NOT_ALLOWED, message));
+                    return Err(packing_error(Code::LINK_NOT_ALLOWED, message));
                 }
                 Some(Node::File(_)) => return Err(duplicate_path_error(base_dir)),
                 None => {
@@ -294,7 +294,7 @@ fn read_if_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)
 }
 
 pub(super) fn duplicate_path_error(path: &str) -> Fault {
-    refused(
+    packing_error(
         Code::DUPLICATE_PATH,
         format!("{} occurs twice", quote_name(path)),
     )
@@ -306,11 +306,11 @@ pub(super) fn escaping_link_error(path: &str, target: &str) -> Fault {
         quote_name(path),
         quote_name(target)
     );
-    refused(Code::LINK_NOT_ALLOWED, message)
+    packing_error(Code::LINK_NOT_ALLOWED, message)
 }
 
 pub(super) fn link_in_plugin_error(path: &str) -> Fault {
-    refused(
+    packing_error(
         Code::LINK_NOT_ALLOWED,
         format!(
             "{} is a link, which a plugin must not contain",

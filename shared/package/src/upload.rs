@@ -1,7 +1,7 @@
 //! The messages that upload an artifact to the control plane.
 
 use bytes::Bytes;
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::proto::v1::upload_message::Part;
 use kctl_shared::proto::v1::{UploadHeader, UploadMessage};
 
@@ -14,7 +14,7 @@ pub fn messages(
     bytes: &Bytes,
     signature: &str,
 ) -> impl Iterator<Item = UploadMessage> + use<> {
-    std::iter::once(header(package, bytes.len() as u64, signature)).chain(pieces(bytes).map(chunk))
+    std::iter::once(header(package, bytes.len() as u64, signature)).chain(chunks(bytes).map(chunk))
 }
 
 /// The first message, for an artifact of `size` bytes.

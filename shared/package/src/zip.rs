@@ -15,7 +15,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::archive::{SET_ID_BITS, corrupt, fill, read_error, too_large, truncated};
-use super::error::{quote_name, refused};
+use super::error::{packing_error, quote_name};
 use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 
@@ -135,7 +135,7 @@ fn read_entry_list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, V
     }
     let is_zip64 = count == 0xffff;
     if is_zip64 || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
-        return Err(refused(
+        return Err(packing_error(
             Code::TOO_MANY_ENTRIES,
             format!("more than {MAX_ENTRIES} entries"),
         ));
@@ -212,7 +212,7 @@ fn parse_list_entry(bytes: &[u8]) -> Result<(Entry, usize), Fault> {
         offset: u32_at(bytes, 42).into(),
     };
     if [entry.compressed, entry.size, entry.offset].contains(&ZIP64_MARKER) {
-        return Err(refused(
+        return Err(packing_error(
             Code::ARCHIVE_TOO_LARGE,
             "the archive uses zip64, the format for more than 4 GiB",
         ));
@@ -270,7 +270,7 @@ fn unpack<R: io::BufRead>(
 
     let is_directory = entry.name.ends_with(b"/");
     if entry.mode & SET_ID_BITS != 0 && !is_directory {
-        return Err(refused(
+        return Err(packing_error(
             Code::MODE_NOT_ALLOWED,
             format!("{name} is set-user-id or set-group-id"),
         ));
@@ -284,7 +284,7 @@ fn unpack<R: io::BufRead>(
         }
         _ => {
             let message = format!("{name} is neither a file nor a directory");
-            return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
+            return Err(packing_error(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
 

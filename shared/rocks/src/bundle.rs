@@ -41,7 +41,7 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
                 .map(|(name, bytes)| (format!("manifests/{user}/{name}"), bytes)),
         );
     }
-    files.insert(LOCK.into(), lock.text().into_bytes());
+    files.insert(LOCK.into(), lock.to_toml().into_bytes());
 
     let tar = rock::tar(
         files

@@ -132,8 +132,7 @@ impl Lock {
         Ok(lock)
     }
 
-    // RENAME: to_toml
-    pub fn text(&self) -> String {
+    pub fn to_toml(&self) -> String {
         format!(
             "{HEADER_COMMENT}{}",
             toml::to_string(self).unwrap_or_default()

@@ -50,8 +50,7 @@ impl RockFile {
     }
 
     /// The files that a server may have of a version that its manifest does not list.
-    // RENAME: possible_files
-    pub fn guesses(name: &str, version: &RockVersion) -> [Self; 3] {
+    pub fn possible_files(name: &str, version: &RockVersion) -> [Self; 3] {
         PORTABLE_ARCHS.map(|arch| Self {
             name: name.into(),
             version: version.clone(),
@@ -187,8 +186,7 @@ impl Manifest {
     }
 
     /// Names that the user may have meant, the most likely first.
-    // RENAME: suggest_names
-    pub fn near<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
+    pub fn suggest_names<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
         fn strip_kong_prefix(name: &str) -> &str {
             name.strip_prefix("kong-plugin-")
                 .or_else(|| name.strip_prefix("kong-"))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::version::{kong_line, kong_numbers};
+use kctl_shared::version::{kong_major_minor, kong_numbers};
 
 use crate::{Requirement, RockVersion, split_name};
 
@@ -47,7 +47,7 @@ pub struct Provided {
 
 impl KongRocks {
     fn major_minor(&self) -> (u16, u16) {
-        kong_line(&self.version).unwrap_or(NEWEST_KNOWN)
+        kong_major_minor(&self.version).unwrap_or(NEWEST_KNOWN)
     }
 
     /// Whether the versions are those of another Kong, the nearest one that kctl knows.
@@ -95,16 +95,15 @@ fn look_up_rocks(
         let mut changes = changes
             .split(' ')
             .filter_map(|change| change.split_once('='));
-        let (_, version) =
-            changes.rfind(|(since, _)| kong_line(since).is_some_and(|since| since <= kong))?;
+        let (_, version) = changes
+            .rfind(|(since, _)| kong_major_minor(since).is_some_and(|since| since <= kong))?;
         (version != "-").then(|| (name.to_owned(), RockVersion::parse(version)))
     })
 }
 
 impl Provided {
     /// What these Kongs ship. A requirement has to hold on each of them.
-    // RENAME: from_kongs
-    pub fn by(kongs: &[KongRocks]) -> Self {
+    pub fn from_kongs(kongs: &[KongRocks]) -> Self {
         let rocks_by_kong: Vec<_> = kongs
             .iter()
             .map(|kong| (format!("Kong {}", kong.version), kong.rocks()))
@@ -163,8 +162,7 @@ impl Provided {
     }
 
     /// Why a provided rock does not satisfy the requirement.
-    // RENAME: find_conflict
-    pub fn objection(&self, requirement: &Requirement) -> Option<String> {
+    pub fn find_conflict(&self, requirement: &Requirement) -> Option<String> {
         let name = &requirement.name;
         let providers = self.providers(name);
         if let (Some(kong_without_it), Some(provider)) =

@@ -120,8 +120,7 @@ impl Requirement {
     }
 
     /// Whether a version of the rock `NAME` or `USER/NAME` can satisfy the requirement.
-    // RENAME: matches_name
-    pub fn accepts(&self, rock: &str) -> bool {
+    pub fn matches_name(&self, rock: &str) -> bool {
         let (user, name) = split_name(rock);
         name == self.name && (self.namespace.is_none() || self.namespace.as_deref() == user)
     }
@@ -154,8 +153,7 @@ impl Requirement {
     }
 
     /// Whether kctl may choose this version: it matches, and is no development version unless the constraints name one.
-    // RENAME: can_select
-    pub fn admits(&self, version: &RockVersion) -> bool {
+    pub fn can_select(&self, version: &RockVersion) -> bool {
         let asks_for_development = self
             .constraints
             .iter()

@@ -151,7 +151,7 @@ impl<'a> Problem<'a> {
             .iter()
             .enumerate()
             .filter(move |(_, (rock, version))| {
-                requirement.accepts(rock) && self.is_allowed(requirement, version)
+                requirement.matches_name(rock) && self.is_allowed(requirement, version)
             })
             .map(|(rank, _)| rank)
     }
@@ -161,11 +161,11 @@ impl<'a> Problem<'a> {
         if !requirement.matches(version) {
             return false;
         }
-        requirement.admits(version)
+        requirement.can_select(version)
             || self.known.locked.contains(&requirement.name)
             || self
                 .root_requirements()
-                .any(|root| root.name == requirement.name && root.admits(version))
+                .any(|root| root.name == requirement.name && root.can_select(version))
     }
 
     fn root_requirements(&self) -> impl Iterator<Item = &'a Requirement> {
@@ -256,7 +256,7 @@ impl DependencyProvider for Problem<'_> {
         };
         if requirements
             .iter()
-            .any(|requirement| self.known.provided.objection(requirement).is_some())
+            .any(|requirement| self.known.provided.find_conflict(requirement).is_some())
         {
             return Ok(UNUSABLE);
         }

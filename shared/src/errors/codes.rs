@@ -100,8 +100,7 @@ pub fn find(code: &str) -> Option<&'static Entry> {
 }
 
 /// Suggests codes for a misspelt one, the most similar first.
-// RENAME: suggest
-pub fn near(code: &str) -> Vec<&'static str> {
+pub fn suggest(code: &str) -> Vec<&'static str> {
     let code = normalize(code);
     let mut candidates: Vec<(f64, &'static str)> = all()
         .map(|entry| (similarity(&code, entry.code.as_str()), entry.code.as_str()))
@@ -141,8 +140,8 @@ mod tests {
             Some(&Code::IN_USE_NOT_ENABLED)
         );
         assert_eq!(find("NOT_A_CODE"), None);
-        assert_eq!(near("NO_HANDLR").first(), Some(&"NO_HANDLER"));
-        assert!(near("shadowed").contains(&"FILES_SHADOWED"));
-        assert_eq!(near("zzzzzzzz"), Vec::<&str>::new());
+        assert_eq!(suggest("NO_HANDLR").first(), Some(&"NO_HANDLER"));
+        assert!(suggest("shadowed").contains(&"FILES_SHADOWED"));
+        assert_eq!(suggest("zzzzzzzz"), Vec::<&str>::new());
     }
 }

@@ -39,8 +39,7 @@ impl Holder {
     }
 
     /// Whether the agent with this nonce may use the certificate.
-    // RENAME: is_valid_for_nonce
-    pub fn fits(&self, nonce: &str) -> bool {
+    pub fn is_valid_for_nonce(&self, nonce: &str) -> bool {
         self.installation
             .is_none_or(|own| own == Digest::of(nonce.as_bytes()))
     }
@@ -111,14 +110,12 @@ impl Validity {
 
     /// Whether to warn: less than `notice_ms` is left, and less than a third of the period.
     /// Automatic renewal begins after half of the period, so it comes before any warning.
-    // RENAME: expires_soon
-    pub fn is_ending(self, now: Timestamp, notice_ms: u64) -> bool {
+    pub fn expires_soon(self, now: Timestamp, notice_ms: u64) -> bool {
         self.until.since(now) < notice_ms.min(self.length_ms() / 3)
     }
 
     /// "expires at …" or "expired at …".
-    // RENAME: describe_expiry
-    pub fn ending(self, now: Timestamp) -> String {
+    pub fn describe_expiry(self, now: Timestamp) -> String {
         let verb = if now > self.until {
             "expired"
         } else {
@@ -138,8 +135,7 @@ pub struct CertificateReport {
 
 impl CertificateReport {
     /// The report in the fields of a message; `None` if the sender has no certificate or is of an older version.
-    // RENAME: from_fields
-    pub fn read(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
+    pub fn from_fields(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
         let validity = Validity {
             from: Timestamp(from_ms),
             until: Timestamp(until_ms),
@@ -149,13 +145,13 @@ impl CertificateReport {
 
     /// The warning, if one is due. `subject`: "its certificate", for example.
     pub fn condition(&self, subject: &str, now: Timestamp) -> Option<Condition> {
-        let ending = || format!("{subject} {}", self.validity.ending(now));
+        let ending = || format!("{subject} {}", self.validity.describe_expiry(now));
         let (code, message) = match &self.failure {
             Some(why) => (
                 Code::RENEWAL_FAILED,
                 format!("{}, and its renewal fails: {why}", ending()),
             ),
-            None if self.validity.is_ending(now, EXPIRY_NOTICE_MS) => {
+            None if self.validity.expires_soon(now, EXPIRY_NOTICE_MS) => {
                 (Code::CERTIFICATE_EXPIRING, ending())
             }
             None => return None,

@@ -72,8 +72,7 @@ pub fn is_bundled(name: &str) -> bool {
 }
 
 /// Whether the plugin comes with Kong `version` (major and minor number).
-// RENAME: is_bundled_in
-pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
+pub fn is_bundled_in(name: &str, version: (u16, u16)) -> bool {
     BUNDLED
         .iter()
         .any(|(bundled, since)| *bundled == name && *since <= version)
@@ -187,7 +186,7 @@ impl PluginName {
             let message = format!("{} is a keyword of Kong's `plugins` directive", quote(text));
             return Err(Fault::new(Code::NAME_RESERVED, message));
         }
-        if comes_with(text, OLDEST_COMMON_KONG) {
+        if is_bundled_in(text, OLDEST_COMMON_KONG) {
             let message = format!("{text} is a plugin that comes with Kong");
             return Err(Fault::new(Code::PLUGIN_BUNDLED, message));
         }
@@ -265,7 +264,7 @@ mod tests {
         let count_bundled = |version| {
             BUNDLED
                 .iter()
-                .filter(|(name, _)| comes_with(name, version))
+                .filter(|(name, _)| is_bundled_in(name, version))
                 .count()
         };
         for (version, count) in [
@@ -277,7 +276,7 @@ mod tests {
         ] {
             assert_eq!(count_bundled(version), count, "{version:?}");
         }
-        assert!(comes_with("redirect", (3, 9)));
-        assert!(!comes_with("redirect", (3, 8)));
+        assert!(is_bundled_in("redirect", (3, 9)));
+        assert!(!is_bundled_in("redirect", (3, 8)));
     }
 }

@@ -13,8 +13,7 @@ use crate::fault::Fault;
 use crate::name::PluginName;
 
 /// Most keys of a group, and most signatures of a release.
-// RENAME: MAX_KEYS_OR_SIGNATURES
-pub const MOST: usize = 16;
+pub const MAX_KEYS_OR_SIGNATURES: usize = 16;
 
 /// The signed text.
 pub fn statement(plugin: &PluginName, digest: &Digest) -> String {
@@ -25,8 +24,7 @@ pub fn statement(plugin: &PluginName, digest: &Digest) -> String {
 ///
 /// # Errors
 /// `SIGNATURE_KEY_INVALID`.
-// RENAME: parse_public_key
-pub fn public_key(text: &str) -> Result<String, Fault> {
+pub fn parse_public_key(text: &str) -> Result<String, Fault> {
     let key = text.trim().lines().next_back().unwrap_or_default().trim();
     match PublicKey::from_base64(key) {
         Ok(_) => Ok(key.to_owned()),

@@ -11,8 +11,7 @@ pub fn kong_numbers(version: &str) -> &str {
 }
 
 /// The major and minor number of a version of Kong.
-// RENAME: kong_major_minor
-pub fn kong_line(version: &str) -> Option<(u16, u16)> {
+pub fn kong_major_minor(version: &str) -> Option<(u16, u16)> {
     let mut numbers = kong_numbers(version)
         .split('.')
         .map(|number| number.parse().ok());

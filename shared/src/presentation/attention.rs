@@ -13,20 +13,18 @@ use crate::codes::Code;
 use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
 use crate::word_enum;
 
-pub use find::{found, members};
+pub use find::{find_member_problems, find_problems};
 pub use remedy::group_flag;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
 /// Clients before 0.4.0 split the message here.
-// RENAME: UNDO_SEPARATOR
-pub const UNDO: &str = "; to undo the change: ";
+pub const UNDO_SEPARATOR: &str = "; to undo the change: ";
 
 /// One problem, of a node or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttentionItem {
     /// Something does not work, or will not after the next restart.
-    // RENAME: is_error
-    pub grave: bool,
+    pub is_error: bool,
     pub code: Code,
     pub node: Option<String>,
     /// The plugin, operation, member or group that has the problem.
@@ -40,11 +38,11 @@ pub struct AttentionItem {
 impl AttentionItem {
     /// Sorts errors before warnings. A database outage comes first, because it blocks every fix.
     fn sort_key(&self) -> impl Ord + use<> {
-        (self.code != Code::DATABASE_UNREACHABLE, !self.grave)
+        (self.code != Code::DATABASE_UNREACHABLE, !self.is_error)
     }
 
     fn to_view(&self, nodes: Vec<&str>) -> AttentionView {
-        let severity = if self.grave {
+        let severity = if self.is_error {
             Severity::Error
         } else {
             Severity::Warning
@@ -54,7 +52,7 @@ impl AttentionItem {
             code: self.code.to_string(),
             subject: self.subject.clone().unwrap_or_default(),
             message: self.message.clone(),
-            fix: self.remedy.on(nodes.iter().copied()),
+            fix: self.remedy.text_for(nodes.iter().copied()),
             nodes: nodes.into_iter().map(str::to_owned).collect(),
         }
     }
@@ -68,9 +66,8 @@ word_enum! {
 }
 
 impl AttentionView {
-    /// See [`AttentionItem::grave`].
-    // RENAME: is_error
-    pub fn is_grave(&self) -> bool {
+    /// See [`AttentionItem::is_error`].
+    pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
     }
 }
@@ -85,8 +82,7 @@ pub struct Remedy {
 
 impl Remedy {
     /// The full text of the fix for these nodes.
-    // RENAME: text_for
-    pub fn on<'a>(&'a self, nodes: impl IntoIterator<Item = &'a str>) -> String {
+    pub fn text_for<'a>(&'a self, nodes: impl IntoIterator<Item = &'a str>) -> String {
         let mut words = vec![self.text.as_str()];
         if self.names_nodes {
             words.extend(nodes);
@@ -105,7 +101,7 @@ const CONSEQUENCES: &[(Code, Code)] = &[
 
 /// Everything that [`found`] finds, with nodes that have the same problem grouped.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
-    let items = found(view);
+    let items = find_problems(view);
     let codes_by_node = items
         .iter()
         .map(|item| (item.node.as_deref(), &item.code))
@@ -145,8 +141,7 @@ fn is_consequence(item: &AttentionItem, codes_by_node: &BTreeSet<(Option<&str>, 
 const MAX_NAMED_NODES: usize = 12;
 
 /// Joins names as `a, b, c`; of a long list only the first ones and the number of others.
-// RENAME: join_names
-pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
+pub fn join_names<T: AsRef<str>>(nodes: &[T]) -> String {
     let named = nodes
         .iter()
         .take(MAX_NAMED_NODES)
@@ -177,14 +172,12 @@ pub struct UnmanagedPlugin<'a> {
 }
 
 impl UnmanagedPlugin<'_> {
-    // RENAME: node_names
-    pub fn places(&self) -> String {
-        names(&self.nodes)
+    pub fn node_names(&self) -> String {
+        join_names(&self.nodes)
     }
 
     /// The command with which kctl adopts it.
-    // RENAME: adopt_command
-    pub fn adopt(&self) -> String {
+    pub fn adopt_command(&self) -> String {
         format!(
             "kctl node adopt {} {}",
             self.nodes.first().unwrap_or(&"NODE"),
@@ -194,14 +187,12 @@ impl UnmanagedPlugin<'_> {
 }
 
 /// Lua plugins on the nodes that kctl does not manage, by name.
-// RENAME: unmanaged_lua_plugins
-pub fn by_hand(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+pub fn unmanaged_lua_plugins(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
     collect_unmanaged(view, |found| found.method.is_empty() && !found.external)
 }
 
 /// Plugins that plugin servers run, by name. kctl cannot adopt them.
-// RENAME: external_plugins
-pub fn external(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+pub fn external_plugins(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
     collect_unmanaged(view, |found| found.external)
 }
 

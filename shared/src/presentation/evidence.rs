@@ -15,8 +15,7 @@ const UNKNOWN: &str = "?";
 
 /// One row of the table: the traffic of the old release, or of the new one.
 #[derive(Debug)]
-// RENAME: TrafficRow
-pub struct Side<'a> {
+pub struct TrafficRow<'a> {
     /// Such as `old 0.1.0`.
     pub title: String,
     pub figures: [String; COLUMNS.len()],
@@ -24,8 +23,7 @@ pub struct Side<'a> {
 }
 
 /// The former release, then the new one. Empty until a node runs the new one.
-// RENAME: traffic_rows
-pub fn sides(operation: &OperationView) -> Vec<Side<'_>> {
+pub fn traffic_rows(operation: &OperationView) -> Vec<TrafficRow<'_>> {
     let (Some(old), Some(new)) = (&operation.old_traffic, &operation.new_traffic) else {
         return Vec::new();
     };
@@ -39,7 +37,7 @@ pub fn sides(operation: &OperationView) -> Vec<Side<'_>> {
     ]
 }
 
-fn build_row(title: String, traffic: &TrafficView) -> Side<'_> {
+fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
     let figures = [
         if traffic.nodes == 0 {
             "before".to_owned()
@@ -52,12 +50,12 @@ fn build_row(title: String, traffic: &TrafficView) -> Side<'_> {
         if traffic.requests == 0 {
             "-".to_owned()
         } else {
-            traffic.time_ms.map_or(UNKNOWN.to_owned(), duration)
+            traffic.time_ms.map_or(UNKNOWN.to_owned(), format_latency)
         },
         traffic.errors.to_string(),
         traffic.crashes.to_string(),
     ];
-    Side {
+    TrafficRow {
         title,
         figures,
         traffic,
@@ -75,8 +73,7 @@ fn format_share(count: u64, traffic: &TrafficView) -> String {
 }
 
 /// Formats the latency of a request. It is rounded, because it is only an estimate.
-// RENAME: format_latency
-pub fn duration(ms: u64) -> String {
+pub fn format_latency(ms: u64) -> String {
     match ms {
         0..10 => "under 10 ms".to_owned(),
         10..1_000 => format!("{} ms", ms / 10 * 10),
@@ -85,8 +82,7 @@ pub fn duration(ms: u64) -> String {
 }
 
 /// The first line about an install or upgrade that has rolled back: what runs now, and what clients got meanwhile.
-// RENAME: describe_rollback
-pub fn rolled_back(operation: &OperationView) -> Option<String> {
+pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     let is_unsuccessful = matches!(
         Phase::parse(&operation.phase),
         Some(Phase::Failed | Phase::Aborted)

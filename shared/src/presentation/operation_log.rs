@@ -20,17 +20,16 @@ pub struct Line {
 }
 
 /// The events of one operation, or of all operations of a batch.
-// RENAME: collect_lines
-pub fn of(views: &[OperationView]) -> Vec<Line> {
+pub fn collect_lines(views: &[OperationView]) -> Vec<Line> {
     let is_batch = views.len() > 1;
     let mut lines = Vec::new();
     for view in views {
         lines.push(start_line(view));
         for step in &view.steps {
             let title = if is_batch {
-                format!("{} {}", view.plugins.join(","), title(step))
+                format!("{} {}", view.plugins.join(","), step_title(step))
             } else {
-                title(step)
+                step_title(step)
             };
             lines.extend(step_lines(step, &title));
         }
@@ -106,8 +105,7 @@ fn step_lines(step: &StepView, title: &str) -> Vec<Line> {
 }
 
 /// The title of a step, such as "enable wave 2".
-// RENAME: step_title
-pub fn title(step: &StepView) -> String {
+pub fn step_title(step: &StepView) -> String {
     if step.wave > 0 {
         format!("{} wave {}", step.name, step.wave)
     } else {

@@ -13,8 +13,7 @@ const MAX_NAMED_USES: usize = 10;
 const INDENTED_LINE: &str = "\n             ";
 
 /// The plan of a removal, which the user sees before confirming it.
-// RENAME: describe_removal
-pub fn plan(full_preview: &RemovePreview) -> String {
+pub fn describe_removal(full_preview: &RemovePreview) -> String {
     let preview = &deduplicate(full_preview);
     let RemovePreview {
         plugin,
@@ -285,9 +284,9 @@ mod tests {
             describe_uses(&many)
         );
         assert!(
-            plan(&many).contains("5000 configurations lose it"),
+            describe_removal(&many).contains("5000 configurations lose it"),
             "{}",
-            plan(&many)
+            describe_removal(&many)
         );
     }
 
@@ -298,7 +297,7 @@ mod tests {
             entity.node = node.into();
             entity.declared_in = "/etc/kong/kong.yml".into();
         }
-        let text = plan(&both);
+        let text = describe_removal(&both);
         assert!(text.contains("is used by 1 route: route r."), "{text}");
         assert!(text.contains("kong-1: /etc"), "{text}");
         assert!(text.contains("kong-2: /etc"), "{text}");
@@ -313,7 +312,7 @@ mod tests {
                 entity.delete_command = format!("kubectl delete kongclusterplugin p{}", n / 2);
             }
         }
-        let text = plan(&many);
+        let text = describe_removal(&many);
         assert_eq!(
             text.matches("kubectl delete").count(),
             MAX_NAMED_USES,
@@ -330,7 +329,7 @@ mod tests {
             code: "ADMIN_API_UNREACHABLE".into(),
             message: "no Admin API of group default answers".into(),
         });
-        let text = plan(&unknown);
+        let text = describe_removal(&unknown);
         assert!(
             text.contains("not known: no Admin API of group default answers"),
             "{text}"

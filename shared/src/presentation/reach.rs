@@ -92,22 +92,20 @@ impl<'a> Reach<'a> {
     }
 
     /// Whether the plugin has no nodes, or one of them is known not to run it.
-    // RENAME: is_missing_somewhere
-    pub fn is_short(&self) -> bool {
+    pub fn is_missing_somewhere(&self) -> bool {
         self.plugin.nodes_total == 0 || self.running + self.unknown < self.plugin.nodes_total
     }
 
     /// Whether all its nodes are known to run the plugin.
-    // RENAME: is_running_everywhere
-    pub fn is_whole(&self) -> bool {
-        !self.is_short() && self.unknown == 0
+    pub fn is_running_everywhere(&self) -> bool {
+        !self.is_missing_somewhere() && self.unknown == 0
     }
 
     /// The plugin's stage, unless one of its nodes is down or does not report.
     pub fn stage(&self) -> &'a str {
         match self {
             Self { down: 1.., .. } => "degraded",
-            Self { unknown: 1.., .. } if !self.is_short() => "unknown",
+            Self { unknown: 1.., .. } if !self.is_missing_somewhere() => "unknown",
             _ => &self.plugin.stage,
         }
     }

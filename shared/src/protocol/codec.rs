@@ -88,13 +88,11 @@ impl<U: Message + Default> Decoder for ShrinkingDecoder<U> {
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Splits an artifact or other large data into the pieces that messages carry, in order.
-// RENAME: chunks
-pub fn pieces(data: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
-    pieces_of(CHUNK_BYTES, data.clone())
+pub fn chunks(data: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
+    chunks_of(CHUNK_BYTES, data.clone())
 }
 
-// RENAME: chunks_of
-pub fn pieces_of(size: usize, data: Bytes) -> impl Iterator<Item = Bytes> {
+pub fn chunks_of(size: usize, data: Bytes) -> impl Iterator<Item = Bytes> {
     (0..data.len())
         .step_by(size)
         .map(move |start| data.slice(start..data.len().min(start + size)))

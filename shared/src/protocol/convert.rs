@@ -109,8 +109,8 @@ message! {
     ReleaseRef { version, digest, nginx, set_nginx }
     to_wire(release) {
         method: if release.method.is_store() { String::new() } else { release.method.name().into() },
-        place: release.method.place().into(),
-        make: release.method.makes(),
+        place: release.method.directory().into(),
+        make: release.method.uses_make(),
         runtime: if release.runtime.is_lua() { String::new() } else { release.runtime.into() },
     }
     from_wire(proto) {
@@ -303,8 +303,8 @@ message! {
     FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }
     to_wire(plugin) {
         method: plugin.placed.as_ref().map(|method| method.name().to_owned()).unwrap_or_default(),
-        place: plugin.placed.as_ref().map(|method| method.place().to_owned()).unwrap_or_default(),
-        make: plugin.placed.as_ref().is_some_and(Method::makes),
+        place: plugin.placed.as_ref().map(|method| method.directory().to_owned()).unwrap_or_default(),
+        make: plugin.placed.as_ref().is_some_and(Method::uses_make),
     }
     from_wire(proto) {
         placed: match proto.method.as_str() {

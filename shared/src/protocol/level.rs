@@ -30,8 +30,7 @@ impl Level {
     pub const SUPPORTED: Self = Self::FIVE;
 
     /// The level in a protobuf field. Builds before level 3 leave the field out.
-    // RENAME: from_wire
-    pub fn reported(number: u32) -> Option<Self> {
+    pub fn from_wire(number: u32) -> Option<Self> {
         (number > 0).then_some(Self(number))
     }
 

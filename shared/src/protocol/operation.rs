@@ -70,14 +70,12 @@ impl StepKind {
     }
 
     /// Whether the nodes of the step are split into waves.
-    // RENAME: runs_in_waves
-    pub fn in_waves(self) -> bool {
+    pub fn runs_in_waves(self) -> bool {
         matches!(self, Self::Enable | Self::Disable)
     }
 
     /// Whether the step must succeed on every node, however long it takes. Holds for rollbacks and removals.
-    // RENAME: must_succeed_everywhere
-    pub fn waits_for_ever(self) -> bool {
+    pub fn must_succeed_everywhere(self) -> bool {
         matches!(
             self,
             Self::Detach

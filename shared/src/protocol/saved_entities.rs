@@ -9,8 +9,7 @@ use crate::fault::Fault;
 use crate::spec::Entity;
 
 /// Longest list in bytes. Kong's own configurations are a few hundred bytes each.
-// RENAME: MAX_ENCODED_BYTES
-pub const MAX_BODIES: usize = 32 << 20;
+pub const MAX_ENCODED_BYTES: usize = 32 << 20;
 
 /// # Errors
 /// `ENTITIES_TOO_LARGE`.
@@ -44,11 +43,11 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Entity>, Fault> {
 /// # Errors
 /// `ENTITIES_TOO_LARGE`.
 pub fn check_size(size: usize) -> Result<(), Fault> {
-    if size <= MAX_BODIES {
+    if size <= MAX_ENCODED_BYTES {
         return Ok(());
     }
     let message = format!(
-        "the plugin configurations have {size} bytes, but at most {MAX_BODIES} can be saved"
+        "the plugin configurations have {size} bytes, but at most {MAX_ENCODED_BYTES} can be saved"
     );
     Err(Fault::new(Code::ENTITIES_TOO_LARGE, message)
         .hint("delete some of the plugin's configurations in Kong first"))
@@ -94,7 +93,7 @@ mod tests {
 
     #[test]
     fn an_oversized_list_is_rejected() {
-        let large = [entity("a", &"x".repeat(MAX_BODIES))];
+        let large = [entity("a", &"x".repeat(MAX_ENCODED_BYTES))];
         assert_eq!(encode(&large).unwrap_err().code, Code::ENTITIES_TOO_LARGE);
     }
 }

@@ -15,8 +15,7 @@ pub enum ConfigHome {
 
 impl ConfigHome {
     /// Reads it from Kong's settings, by their keys in kong.conf.
-    // RENAME: from_settings
-    pub fn of<S: AsRef<str>>(setting: impl Fn(&str) -> Option<S>) -> Self {
+    pub fn from_settings<S: AsRef<str>>(setting: impl Fn(&str) -> Option<S>) -> Self {
         let role = setting("role")
             .map(|role| KongRole::parse(role.as_ref()))
             .unwrap_or_default();
@@ -46,8 +45,7 @@ impl ConfigHome {
 }
 
 impl KongFacts {
-    // RENAME: config_home
-    pub fn home(&self) -> ConfigHome {
+    pub fn config_home(&self) -> ConfigHome {
         ConfigHome::new(&self.database, &self.role, self.posted.is_none())
     }
 }

@@ -110,8 +110,7 @@ word_enum! {
 
 /// Whether the code means that a person must fix the node's declarative file before kctl can
 /// change it.
-// RENAME: is_declarative_file_error
-pub fn is_about_file(code: &Code) -> bool {
+pub fn is_declarative_file_error(code: &Code) -> bool {
     matches!(
         code,
         Code::DECLARATIVE_CONFIG_DIFFERS | Code::DECLARATIVE_CONFIG_INVALID
@@ -120,8 +119,7 @@ pub fn is_about_file(code: &Code) -> bool {
 
 impl ConfigReport {
     /// An empty report for a task that begins.
-    // RENAME: for_task
-    pub fn of(task: &ConfigTask) -> Self {
+    pub fn for_task(task: &ConfigTask) -> Self {
         Self {
             grant: task.grant,
             revision: task.revision,
@@ -144,7 +142,7 @@ impl ConfigReport {
         // While the revision is being written, its `WaitingOn` already shows this problem.
         if !task.write
             && let Some(failure) = &self.waiting
-            && is_about_file(&failure.code)
+            && is_declarative_file_error(&failure.code)
         {
             conditions.push(failure.clone());
         }

@@ -49,8 +49,7 @@ impl Method {
     }
 
     /// The given tree or directory; empty without one.
-    // RENAME: directory
-    pub fn place(&self) -> &str {
+    pub fn directory(&self) -> &str {
         match self {
             Self::Store => "",
             Self::Luarocks { tree: place, .. } | Self::Path { dir: place } => {
@@ -60,8 +59,7 @@ impl Method {
     }
 
     /// Whether it uses `luarocks make`.
-    // RENAME: uses_make
-    pub fn makes(&self) -> bool {
+    pub fn uses_make(&self) -> bool {
         matches!(self, Self::Luarocks { make: true, .. })
     }
 
@@ -78,8 +76,7 @@ impl Method {
     }
 
     /// Whether another release of the plugin may have been in the same directory before.
-    // RENAME: has_shared_directory
-    pub fn shares_its_place(&self) -> bool {
+    pub fn has_shared_directory(&self) -> bool {
         matches!(self, Self::Path { .. }) || self.shared_tree().is_some()
     }
 
@@ -143,7 +140,7 @@ fn validate_directory(place: &str) -> Result<String, String> {
 impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())?;
-        match self.place() {
+        match self.directory() {
             "" => Ok(()),
             place => write!(f, " ({place})"),
         }
@@ -182,7 +179,8 @@ mod tests {
         ] {
             let parsed = Method::parse(name, place, make).unwrap();
             assert_eq!(parsed, method);
-            let again = Method::parse(parsed.name(), parsed.place(), parsed.makes()).unwrap();
+            let again =
+                Method::parse(parsed.name(), parsed.directory(), parsed.uses_make()).unwrap();
             assert_eq!(again, method, "{name} {place}");
         }
     }

@@ -154,8 +154,7 @@ impl fmt::Display for NginxSetting {
 }
 
 /// Two settings of a list that contradict each other.
-// RENAME: find_contradiction
-pub fn contradiction<'a>(
+pub fn find_contradiction<'a>(
     settings: impl IntoIterator<Item = &'a NginxSetting> + Clone,
 ) -> Option<(&'a NginxSetting, &'a NginxSetting)> {
     let all = settings.clone();
@@ -169,8 +168,7 @@ pub fn contradiction<'a>(
 }
 
 /// Splits a line of kong.conf into one setting for each nginx directive. Empty for keys that are not for nginx.
-// RENAME: split_settings
-pub fn settings_of(key: &str, value: &str) -> BTreeSet<NginxSetting> {
+pub fn split_settings(key: &str, value: &str) -> BTreeSet<NginxSetting> {
     let Some((block, _)) = split_key(key).filter(|(block, _)| BLOCKS.contains(block)) else {
         return BTreeSet::new();
     };
@@ -262,7 +260,7 @@ mod tests {
 
     #[test]
     fn one_line_may_hold_several_directives() {
-        let settings = settings_of(
+        let settings = split_settings(
             "nginx_http_lua_shared_dict",
             "a  1m; lua_shared_dict b 2m ; etag off;",
         );
@@ -275,7 +273,7 @@ mod tests {
                 "nginx_http_lua_shared_dict = b 2m"
             ]
         );
-        assert!(settings_of("nginx_user", "a b").is_empty());
-        assert!(settings_of("plugins", "a").is_empty());
+        assert!(split_settings("nginx_user", "a b").is_empty());
+        assert!(split_settings("plugins", "a").is_empty());
     }
 }

@@ -4,12 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::FileEntry;
 use crate::name::PluginName;
-use crate::version::kong_line;
+use crate::version::kong_major_minor;
 use crate::word_enum;
 
 /// The file of a release in Go that tells Kong the plugin's name, version and schema.
-// RENAME: DUMP_FILE
-pub const DUMP: &str = "kctl-dump.json";
+pub const DUMP_FILE: &str = "kctl-dump.json";
 
 word_enum! {
     /// What runs a release. It decides the release's files, its settings in kong.conf, and its proof.
@@ -26,7 +25,7 @@ word_enum! {
 impl Runtime {
     /// The runtime of a release with files of these paths.
     pub fn of<'a>(paths: impl IntoIterator<Item = &'a String>) -> Self {
-        if paths.into_iter().any(|path| path == DUMP) {
+        if paths.into_iter().any(|path| path == DUMP_FILE) {
             Self::Go
         } else {
             Self::Lua
@@ -39,7 +38,7 @@ impl Runtime {
 
     /// Whether this version of Kong serves requests without a plugin in Go while its server is down.
     pub fn is_skipped_when_down(self, kong: &str) -> bool {
-        self == Self::Go && kong_line(kong).is_some_and(|line| line < (3, 8))
+        self == Self::Go && kong_major_minor(kong).is_some_and(|line| line < (3, 8))
     }
 }
 
@@ -54,8 +53,7 @@ word_enum! {
 
 impl Architecture {
     /// The name of this machine's processor, which may be none of the known ones.
-    // RENAME: native_name
-    pub fn own_name() -> &'static str {
+    pub fn native_name() -> &'static str {
         match std::env::consts::ARCH {
             "x86_64" => Self::Amd64.as_str(),
             "aarch64" => Self::Arm64.as_str(),
@@ -63,9 +61,8 @@ impl Architecture {
         }
     }
 
-    // RENAME: native
-    pub fn own() -> Option<Self> {
-        Self::parse(Self::own_name())
+    pub fn native() -> Option<Self> {
+        Self::parse(Self::native_name())
     }
 
     /// The path of its executable in a release. go-pdk takes the plugin's name from that of the file.

@@ -9,14 +9,13 @@ pub type KongRocks = BTreeMap<String, String>;
 
 /// What an agent found on its node. An empty part is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-// RENAME: KongLibraries
-pub struct Shipped {
+pub struct KongLibraries {
     pub rocks: KongRocks,
     /// The modules of Kong, its bundled plugins, its libraries and OpenResty, without a final `.init`.
     pub modules: BTreeSet<String>,
 }
 
-impl Shipped {
+impl KongLibraries {
     /// The bytes of all names and versions.
     pub fn size(&self) -> usize {
         let rocks = self

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    EntityTask, Failure, Grant, KongFacts, LatePlane, ReleaseRef, Shipped, Stage, StepWord,
+    EntityTask, Failure, Grant, KongFacts, KongLibraries, LatePlane, ReleaseRef, Stage, StepWord,
 };
 use crate::codes::Code;
 use crate::configs::ConfigReport;
@@ -46,7 +46,7 @@ pub struct NodeStatus {
     pub traffic: Option<TrafficReport>,
     /// Known only in the agent. It sends this once, with a heartbeat, and not with every status.
     #[serde(skip)]
-    pub shipped: Arc<Shipped>,
+    pub shipped: Arc<KongLibraries>,
 }
 
 impl NodeStatus {
@@ -154,8 +154,7 @@ pub struct EntityReport {
 
 impl EntityReport {
     /// An empty report for a task that begins.
-    // RENAME: for_task
-    pub fn of(task: &EntityTask) -> Self {
+    pub fn for_task(task: &EntityTask) -> Self {
         Self {
             grant: task.grant,
             operation: task.operation.clone(),
@@ -166,8 +165,7 @@ impl EntityReport {
 
     /// Whether both belong to the same task. The grant alone does not tell: one decision may request scans for several
     /// operations.
-    // RENAME: is_for_same_task
-    pub fn is_of_same(&self, other: &Self) -> bool {
+    pub fn is_for_same_task(&self, other: &Self) -> bool {
         self.grant == other.grant
             && self.operation == other.operation
             && self.plugin == other.plugin

@@ -38,8 +38,7 @@ word_enum! {
 
 impl StepWord {
     /// What a node with this word does, as the end of a sentence.
-    // RENAME: describe_activity
-    pub fn predicate(self) -> String {
+    pub fn describe_activity(self) -> String {
         match self {
             Self::Pending => "has not started on it yet".to_owned(),
             Self::Preflight => "is running the preflight".to_owned(),

@@ -216,8 +216,7 @@ pub struct History<'a> {
 
 /// Memory of workers that keeps growing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: MemoryGrowth
-pub struct Growth {
+pub struct MemoryGrowth {
     /// In bytes.
     pub from: u64,
     pub to: u64,
@@ -250,8 +249,7 @@ impl<'a> History<'a> {
     }
 
     /// Like [`Self::between`], but a slice counts with the part of it that lies in `times`.
-    // RENAME: prorated_between
-    pub fn spread(self, times: Range<Timestamp>) -> Counts {
+    pub fn prorated_between(self, times: Range<Timestamp>) -> Counts {
         let prorate = |(span, slice): (Range<Timestamp>, &Slice)| {
             let overlap_ms = span.end.min(times.end).since(span.start.max(times.start));
             slice.counts.zip(slice.counts, |count, _| {
@@ -293,8 +291,7 @@ impl<'a> History<'a> {
     }
 
     /// How the memory of the serving workers has grown, if it rose in each third of a window and still does.
-    // RENAME: find_memory_growth
-    pub fn growth(self) -> Option<Growth> {
+    pub fn find_memory_growth(self) -> Option<MemoryGrowth> {
         let oldest_sample = self.memory_samples().last().map(|(span, _)| span.start);
         let workers_started = self.reloads().next().or(oldest_sample)?;
         GROWTH_WINDOWS_MS
@@ -302,7 +299,7 @@ impl<'a> History<'a> {
             .find_map(|window_ms| self.growth_within(window_ms, workers_started))
     }
 
-    fn growth_within(self, window_ms: u64, workers_started: Timestamp) -> Option<Growth> {
+    fn growth_within(self, window_ms: u64, workers_started: Timestamp) -> Option<MemoryGrowth> {
         let ms = self.until.since(workers_started).min(window_ms);
         let third_ms = ms / 3;
         let from = self.memory_ago(3 * third_ms, workers_started)?;
@@ -327,7 +324,7 @@ impl<'a> History<'a> {
         let is_beyond_warm_up =
             to > former_memory + MIN_GROWTH_BYTES / 2 || increase > former_memory;
 
-        (is_large && is_steady && is_beyond_warm_up).then_some(Growth { from, to, ms })
+        (is_large && is_steady && is_beyond_warm_up).then_some(MemoryGrowth { from, to, ms })
     }
 
     /// The oldest memory sample of the serving workers that is at most `ms` old.
@@ -433,7 +430,10 @@ mod tests {
                 timeline.push(slice, Timestamp(half_second * 500));
             }
             assert_eq!(
-                timeline.ending_at(timeline.until).growth().is_some(),
+                timeline
+                    .ending_at(timeline.until)
+                    .find_memory_growth()
+                    .is_some(),
                 grows,
                 "{what}"
             );

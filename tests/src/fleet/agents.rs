@@ -19,8 +19,8 @@ use kctl_node_agent::session::{Downloads, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{
-    Failure, KongFacts, KongState, NodeSpec, NodeStatus, PluginSpec, PluginStatus, Shipped, Stage,
-    StepWord,
+    Failure, KongFacts, KongLibraries, KongState, NodeSpec, NodeStatus, PluginSpec, PluginStatus,
+    Stage, StepWord,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -36,15 +36,15 @@ const OTHER_FILES: u64 = 500;
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// As many names of modules as Kong 3.9 has. Each agent sends them once in a session.
-static SHIPPED: LazyLock<Arc<Shipped>> = LazyLock::new(|| {
+static SHIPPED: LazyLock<Arc<KongLibraries>> = LazyLock::new(|| {
     let fake_modules = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
     // The linter looks for this one, which the plugins of tests require.
     let modules = fake_modules
         .chain(["kong.db.schema.typedefs".to_owned()])
         .collect();
-    Arc::new(Shipped {
+    Arc::new(KongLibraries {
         modules,
-        ..Shipped::default()
+        ..KongLibraries::default()
     })
 });
 
@@ -215,12 +215,11 @@ impl Agents {
 
     /// Waits until each agent has a session. An agent that found the leader too busy has it through a follower.
     pub async fn wait_until_connected(&self) {
-        self.are_with(|_| true).await;
+        self.wait_until_connected_to(|_| true).await;
     }
 
     /// Waits until each agent is connected to a member for which `is_wanted` is true.
-    // RENAME: wait_until_connected_to
-    pub async fn are_with(&self, is_wanted: impl Fn(&String) -> bool) {
+    pub async fn wait_until_connected_to(&self, is_wanted: impl Fn(&String) -> bool) {
         poll(|| {
             let urls = self.shared.member_urls.lock().unwrap();
             urls.iter()
@@ -278,7 +277,7 @@ impl Agent {
             .as_ref()
             .map(|access| access.certify(&node).unwrap())
             .unwrap_or_default();
-        let certificates = Certificates::given(node.parse().unwrap(), material).unwrap();
+        let certificates = Certificates::from_material(node.parse().unwrap(), material).unwrap();
         let dialer = dialer(Arc::new(Tcp), false).with_keys(certificates.keys());
 
         let (specs, spec_receiver) = mpsc::channel(4);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kctl_net::network::{Io, Timeouts};
 use kctl_net::tls::Bearer;
-use kctl_sandbox::dev::access::{Access, administrator};
+use kctl_sandbox::dev::access::{Access, load_admin_credentials};
 use kctl_shared::proto::v1::ClusterRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio::io::BufReader;
@@ -17,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::cluster::kctl_binary;
-use crate::members;
+use crate::raft_members;
 use crate::resources::{ChildGuard, raise_open_files};
 use crate::wait::until_async;
 use crate::web;
@@ -31,7 +31,7 @@ pub const TIMEOUTS: Timeouts = Timeouts {
 pub type Connection = InterceptedService<Channel, Bearer>;
 
 fn reserve_addresses() -> Addresses {
-    members::Members::free_addresses(3).try_into().unwrap()
+    raft_members::Members::free_addresses(3).try_into().unwrap()
 }
 
 #[derive(Debug)]
@@ -91,12 +91,12 @@ impl Members {
 
     /// A connection as the administrator, who needs no credentials without encryption.
     pub async fn connect(&self, url: &str) -> Option<Connection> {
-        let (_, token) = administrator(&self.dir).unwrap();
+        let (_, token) = load_admin_credentials(&self.dir).unwrap();
         self.connect_as(url, token).await
     }
 
     pub async fn connect_as(&self, url: &str, token: Bearer) -> Option<Connection> {
-        let (dialer, _) = administrator(&self.dir).unwrap();
+        let (dialer, _) = load_admin_credentials(&self.dir).unwrap();
         Some(InterceptedService::new(
             dialer.connect(url, TIMEOUTS).await.ok()?,
             token,
@@ -105,7 +105,7 @@ impl Members {
 
     /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
     pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
-        let (dialer, _) = administrator(&self.dir).unwrap();
+        let (dialer, _) = load_admin_credentials(&self.dir).unwrap();
         let http_url = format!("{}{path}", self.running[url].http_url);
         let (status, body) = web::open(
             &dialer,
@@ -190,8 +190,7 @@ impl Members {
     }
 
     /// Each member's HTTP URL, where it shows the cluster.
-    // RENAME: http_urls
-    pub fn pages(&self) -> Vec<String> {
+    pub fn http_urls(&self) -> Vec<String> {
         self.running
             .values()
             .map(|member| member.http_url.clone())
@@ -202,13 +201,11 @@ impl Members {
         self.running.keys().cloned().collect()
     }
 
-    // RENAME: process
-    pub fn get(&self, url: &str) -> &ChildGuard {
+    pub fn process(&self, url: &str) -> &ChildGuard {
         &self.running[url].process
     }
 
-    // RENAME: process_mut
-    pub fn get_mut(&mut self, url: &str) -> &mut ChildGuard {
+    pub fn process_mut(&mut self, url: &str) -> &mut ChildGuard {
         &mut self.running.get_mut(url).unwrap().process
     }
 

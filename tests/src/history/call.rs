@@ -73,8 +73,7 @@ impl Call {
     }
 
     /// Answers a read from `state`. For other calls the result is null.
-    // RENAME: read_from
-    pub fn find(&self, state: &ClusterState) -> CallResult {
+    pub fn read_from(&self, state: &ClusterState) -> CallResult {
         match self {
             Self::Read { node } => json!(state.nodes.get(node).map(|n| n.boot)),
             Self::Holder { plugin } => {
@@ -91,7 +90,7 @@ impl Call {
     /// Performs this call alone on `state` and returns the result.
     pub fn perform(&self, state: &mut ClusterState) -> CallResult {
         let Some(command) = self.command() else {
-            return self.find(state);
+            return self.read_from(state);
         };
         // Clients do not see the position in the log, so any will do.
         let stamp = LogStamp {
@@ -99,7 +98,7 @@ impl Call {
             offset: 0,
             proposed_at: Timestamp(1),
         };
-        let result = told(&apply(state, stamp, command));
+        let result = to_call_result(&apply(state, stamp, command));
         // The audit log depends on the order of the calls. Without it, states that are otherwise equal compare as
         // equal.
         state.audit = Audit::default();
@@ -108,8 +107,7 @@ impl Call {
 }
 
 /// The result of a proposal, as a client sees it.
-// RENAME: to_call_result
-pub fn told<T>(outcome: &Result<T, Fault>) -> CallResult {
+pub fn to_call_result<T>(outcome: &Result<T, Fault>) -> CallResult {
     match outcome {
         Ok(_) => json!("accepted"),
         Err(fault) => json!(fault.code),

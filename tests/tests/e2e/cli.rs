@@ -8,7 +8,7 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins;
-use kctl_tests::process::until_ended;
+use kctl_tests::process::wait_for_exit;
 use serde_json::Value;
 
 use crate::fixtures::exit_code;
@@ -37,9 +37,9 @@ fn kctl_offline(args: &[&str]) -> KctlOutput {
 /// Checks the exit code, that stderr contains `code`, and that stdout is empty.
 fn assert_error(output: &KctlOutput, exit_status: i32, code: &str) {
     assert_eq!(output.code, exit_status, "{code}: {output:?}");
-    assert!(output.err.contains(code), "{code}: {output:?}");
+    assert!(output.stderr.contains(code), "{code}: {output:?}");
     assert_eq!(
-        output.out, "",
+        output.stdout, "",
         "an error must print nothing to stdout: {output:?}"
     );
 }
@@ -54,7 +54,7 @@ fn assert_has_keys(object: &Value, keys: &[&str]) {
 #[test]
 fn a_change_needs_a_target_and_consent() {
     let temp = tempfile::tempdir().unwrap();
-    let path = plugins::good(temp.path(), "probe", "1.0.0");
+    let path = plugins::working(temp.path(), "probe", "1.0.0");
     let path = path.to_str().unwrap();
     assert_error(
         &kctl_offline(&["plugin", "install", path]),
@@ -198,11 +198,11 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             "NATIVE_NOT_ALLOWED",
         ),
         (
-            plugins::good(temp.path(), "rate-limiting", "1.0.0"),
+            plugins::working(temp.path(), "rate-limiting", "1.0.0"),
             "PLUGIN_BUNDLED",
         ),
         (
-            plugins::good(temp.path(), "bundled", "1.0.0"),
+            plugins::working(temp.path(), "bundled", "1.0.0"),
             "NAME_RESERVED",
         ),
         (temp.path().join("absent"), "SOURCE_UNREADABLE"),
@@ -243,7 +243,7 @@ fn bad_names_and_archives_are_rejected_before_any_request() {
             [exit_code::ERROR, exit_code::USAGE].contains(&output.code),
             "{name}: {output:?}"
         );
-        assert!(output.err.contains("NAME_"), "{name}: {output:?}");
+        assert!(output.stderr.contains("NAME_"), "{name}: {output:?}");
     }
 }
 
@@ -252,9 +252,9 @@ fn completions_and_versions_need_no_control_plane() {
     for shell in ["bash", "zsh", "fish"] {
         let output = kctl_offline(&["completion", shell]);
         assert_eq!(output.code, 0);
-        assert!(output.out.contains("kctl"), "{output:?}");
-        assert!(output.out.contains("KCTL_COMPLETE="), "{output:?}");
-        assert!(output.out.contains(shell), "{output:?}");
+        assert!(output.stdout.contains("kctl"), "{output:?}");
+        assert!(output.stdout.contains("KCTL_COMPLETE="), "{output:?}");
+        assert!(output.stdout.contains(shell), "{output:?}");
     }
     kctl_offline(&["--version"]).ok();
 }
@@ -270,7 +270,7 @@ fn json_output_and_exit_codes_are_stable() {
 }
 
 fn assert_dry_run_starts_nothing(cluster: &Cluster) {
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     let path = path.to_str().unwrap();
 
     cluster
@@ -293,12 +293,12 @@ fn assert_dry_run_starts_nothing(cluster: &Cluster) {
         0,
         "a dry run must start nothing"
     );
-    assert_eq!(cluster.loaded_on("probe"), [None]);
+    assert_eq!(cluster.loaded_versions("probe"), [None]);
 }
 
 /// Returns the id of the one operation that this starts.
 fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     let path = path.to_str().unwrap();
     let id = uuid::Uuid::new_v4().to_string();
     let install = [
@@ -311,8 +311,8 @@ fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
         "-o",
         "json",
     ];
-    let first: Value = serde_json::from_str(&cluster.kctl(&install).out).unwrap();
-    let second: Value = serde_json::from_str(&cluster.kctl(&install).out).unwrap();
+    let first: Value = serde_json::from_str(&cluster.kctl(&install).stdout).unwrap();
+    let second: Value = serde_json::from_str(&cluster.kctl(&install).stdout).unwrap();
     assert_eq!(
         first["id"], second["id"],
         "a repeated request must return the same operation"
@@ -326,7 +326,7 @@ fn install_twice_with_one_request_id(cluster: &Cluster) -> String {
         1
     );
 
-    let other = plugins::good(cluster.temp(), "probe", "2.0.0");
+    let other = plugins::working(cluster.temp(), "probe", "2.0.0");
     let output = cluster.kctl(&[
         "plugin",
         "install",
@@ -412,8 +412,8 @@ fn assert_lists_print_in_every_format(cluster: &Cluster) {
         ] {
             let output = cluster.kctl(&[args, &["-o", format]].concat());
             assert_eq!(output.code, 0, "{output:?}");
-            assert!(!output.out.is_empty(), "{output:?}");
-            assert!(!output.out.contains('\u{1b}'), "{output:?}");
+            assert!(!output.stdout.is_empty(), "{output:?}");
+            assert!(!output.stdout.contains('\u{1b}'), "{output:?}");
         }
     }
 }
@@ -428,10 +428,10 @@ fn assert_failures_have_their_exit_codes(cluster: &Cluster) {
     ] {
         let output = cluster.kctl(args);
         assert_eq!(output.code, exit_code::NOT_FOUND, "{args:?}: {output:?}");
-        assert!(!output.err.is_empty());
+        assert!(!output.stderr.is_empty());
     }
 
-    let older_release = plugins::good(cluster.temp(), "probe", "0.9.0");
+    let older_release = plugins::working(cluster.temp(), "probe", "0.9.0");
     assert_error(
         &cluster.kctl(&[
             "plugin",
@@ -459,14 +459,14 @@ fn assert_failures_have_their_exit_codes(cluster: &Cluster) {
         .as_str()
         .unwrap()
         .to_owned();
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     cluster.kctl(&["operation", "status", &id, "-w"]).ok();
 }
 
 #[test]
 fn dev_down_stops_all_processes() {
     let cluster = Cluster::start(1, 1);
-    let dev = cluster.dev();
+    let dev = cluster.dev_json();
     cluster
         .kctl(&["dev", "down", "--dir", cluster.dir.to_str().unwrap()])
         .ok();
@@ -475,6 +475,6 @@ fn dev_down_stops_all_processes() {
         &dev["nodes"][0]["kong_pid"],
         &dev["nodes"][0]["agent_pid"],
     ] {
-        until_ended(pid);
+        wait_for_exit(pid);
     }
 }

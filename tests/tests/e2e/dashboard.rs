@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::wait::deadline;
-use kctl_tests::web::follow;
+use kctl_tests::web::follow_lines;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ fn subscribe_to_status(cluster: &Cluster, http: &str) -> mpsc::Receiver<(Instant
         let mut kind = String::new();
 
         // The closure returns whether to read on.
-        follow(&dir, None, &url, |line| {
+        follow_lines(&dir, None, &url, |line| {
             if let Some(name) = line.strip_prefix("event: ") {
                 kind = name.to_owned();
             }
@@ -61,7 +61,7 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
         .iter()
         .map(|m| subscribe_to_status(&cluster, m["http"].as_str().unwrap()))
         .collect();
-    let path = plugins::good(cluster.temp(), "shown", "1.0.0");
+    let path = plugins::working(cluster.temp(), "shown", "1.0.0");
     cluster
         .kctl(&[
             "plugin",
@@ -74,7 +74,7 @@ fn every_members_dashboard_shows_a_plugin_once_it_is_verified() {
     let mut loaded_at = BTreeMap::new();
     until("Kong itself to show the plugin on both nodes", || {
         for node in cluster.nodes() {
-            if cluster.loaded(&node, "shown").is_some() {
+            if cluster.loaded_version(&node, "shown").is_some() {
                 loaded_at
                     .entry(node["id"].as_str().unwrap().to_owned())
                     .or_insert_with(Instant::now);

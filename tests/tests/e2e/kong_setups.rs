@@ -15,8 +15,11 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::shapes::stop_kong;
-use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
+use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::kong_nodes::{
+    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, str_field,
+    use_on_route, wait_until_served,
+};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -26,18 +29,18 @@ use crate::fixtures::exit_code;
 fn a_node_without_an_admin_api_works_with_the_others() {
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let proxy = cluster.nodes()[2].clone();
-    reshape(&proxy, &[("admin_listen", "off")]);
-    comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
-    let reloads = cluster.hups(&proxy);
-    goes(&cluster, "golden");
+    restart_with_settings(&proxy, &[("admin_listen", "off")]);
+    install_upgrade_and_undo(&cluster, "golden", || use_on_route(&cluster, "golden"));
+    let reloads = cluster.sighup_count(&proxy);
+    remove_and_verify(&cluster, "golden");
 
     // One reload to drop the plugin, and none for the deletion of its files.
-    assert_eq!(cluster.hups(&proxy), reloads + 1);
+    assert_eq!(cluster.sighup_count(&proxy), reloads + 1);
 }
 
 /// Writes the node's declarative file with one route. `plugins` is the YAML of that route's plugins.
 fn write_declarative_file(node: &Value, plugins: &str) {
-    let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
+    let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
     let routes = format!("  routes:\n  - name: r\n    paths: [/r]\n{plugins}");
     fs::write(
         file,
@@ -54,8 +57,8 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     let nodes = cluster.nodes();
     for node in &nodes {
         write_declarative_file(node, "");
-        let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
-        reshape(
+        let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+        restart_with_settings(
             node,
             &[
                 ("database", "off"),
@@ -65,17 +68,17 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     }
 
     let route_plugins = "    plugins:\n    - name: golden\n";
-    comes(&cluster, "golden", || {
+    install_upgrade_and_undo(&cluster, "golden", || {
         for node in &nodes {
             write_declarative_file(node, route_plugins);
-            kong(
+            run_kong(
                 node,
                 &[
                     "reload",
                     "-p",
-                    text(node, "prefix"),
+                    str_field(node, "prefix"),
                     "-c",
-                    text(node, "conf"),
+                    str_field(node, "conf"),
                 ],
             );
         }
@@ -84,9 +87,9 @@ fn nodes_without_a_database_keep_their_own_configuration() {
     // The files belong to the user. A removal names them, and waits until they drop the plugin.
     let preview = cluster.kctl(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
     for node in &nodes {
-        let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
-        let line = format!("{}: {}", text(node, "id"), file.display());
-        assert!(preview.out.contains(&line), "{preview:?}");
+        let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
+        let line = format!("{}: {}", str_field(node, "id"), file.display());
+        assert!(preview.stdout.contains(&line), "{preview:?}");
     }
 
     let output = cluster.kctl(&[
@@ -97,19 +100,19 @@ fn nodes_without_a_database_keep_their_own_configuration() {
         "--yes",
         "--detach",
     ]);
-    let id = output.out.trim();
+    let id = output.stdout.trim();
     until("the removal to wait for the declarative file", || {
         (cluster.operation(id)["waiting_on"][0]["reason"] == "DECLARED_IN_FILE").then_some(())
     });
 
     for node in &nodes {
-        assert!(cluster.directive(node).contains("golden"));
+        assert!(cluster.plugins_directive(node).contains("golden"));
     }
     for node in &nodes {
         write_declarative_file(node, "");
     }
-    assert_eq!(cluster.wait_ended(id)["phase"], "Succeeded");
-    until_served(&nodes, None);
+    assert_eq!(cluster.wait_until_ended(id)["phase"], "Succeeded");
+    wait_until_served(&nodes, None);
 }
 
 /// Starts Kong with these settings as environment variables, without a kong.conf.
@@ -117,8 +120,8 @@ fn start_from_environment(node: &Value, settings: &str, extra_settings: &[(&str,
     let variables = settings.lines().filter_map(|line| line.split_once('='));
     let variables =
         variables.map(|(key, value)| (format!("KONG_{}", key.trim().to_uppercase()), value.trim()));
-    let output = Command::new(text(node, "kong"))
-        .args(["start", "-p", text(node, "prefix")])
+    let output = Command::new(str_field(node, "kong"))
+        .args(["start", "-p", str_field(node, "prefix")])
         .envs(variables)
         .envs(extra_settings.iter().copied())
         .output()
@@ -132,7 +135,7 @@ fn settings_from_the_environment_are_kept() {
     let nodes = cluster.nodes();
     let settings: Vec<_> = nodes
         .iter()
-        .map(|node| fs::read_to_string(text(node, "conf")).unwrap())
+        .map(|node| fs::read_to_string(str_field(node, "conf")).unwrap())
         .collect();
     let restart = |extra_settings: &[(&str, &str)]| {
         for (node, settings) in nodes.iter().zip(&settings) {
@@ -142,15 +145,15 @@ fn settings_from_the_environment_are_kept() {
     };
 
     for node in &nodes {
-        fs::write(text(node, "conf"), "# see the environment\n").unwrap();
+        fs::write(str_field(node, "conf"), "# see the environment\n").unwrap();
     }
     restart(&[]);
-    comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
-    goes(&cluster, "golden");
+    install_upgrade_and_undo(&cluster, "golden", || use_on_route(&cluster, "golden"));
+    remove_and_verify(&cluster, "golden");
 
     // kctl cannot override a plugin list from the environment, so it suggests the new value.
     restart(&[("KONG_PLUGINS", "bundled")]);
-    let output = cluster.install(&plugins::good(cluster.temp(), "hidden", "1.0.0"));
+    let output = cluster.install(&plugins::working(cluster.temp(), "hidden", "1.0.0"));
     assert!(
         format!("{output:?}").contains("KONG_PLUGINS=bundled,hidden"),
         "{output:?}"
@@ -162,8 +165,8 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     let list_migrations =
-        |node: &Value| kong(node, &["migrations", "list", "-c", text(node, "conf")]);
-    let first = plugins::with_tables(root, "tabled", "1.0.0", &[("000_base", false)]);
+        |node: &Value| run_kong(node, &["migrations", "list", "-c", str_field(node, "conf")]);
+    let first = plugins::with_migrations(root, "tabled", "1.0.0", &[("000_base", false)]);
     cluster.install(&first).ok();
     let node = cluster.nodes()[0].clone();
     assert!(
@@ -174,7 +177,7 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     use_on_route(&cluster, "tabled");
 
     // The new migration has a second part, which runs once all nodes have the release.
-    let upgrade = plugins::with_tables(
+    let upgrade = plugins::with_migrations(
         root,
         "tabled",
         "2.0.0",
@@ -188,7 +191,9 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     });
 
     // A removal names the plugin's tables, also in a batch.
-    cluster.install(&plugins::good(root, "plain", "1.0.0")).ok();
+    cluster
+        .install(&plugins::working(root, "plain", "1.0.0"))
+        .ok();
     let output = cluster.kctl(&[
         "plugin",
         "remove",
@@ -199,7 +204,7 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
     ]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("tabled_000_base, tabled_001_more"),
+        output.stdout.contains("tabled_000_base, tabled_001_more"),
         "{output:?}"
     );
 }
@@ -208,10 +213,10 @@ fn migrations_run_before_the_first_reload_and_finish_after_the_last() {
 fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
-    let file = |node: &Value| Path::new(text(node, "conf")).with_file_name("kong.yml");
+    let file = |node: &Value| Path::new(str_field(node, "conf")).with_file_name("kong.yml");
     for node in &nodes {
         write_declarative_file(node, "    plugins:\n    - name: key-auth\n");
-        reshape(
+        restart_with_settings(
             node,
             &[
                 ("database", "off"),
@@ -221,7 +226,7 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     }
 
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     let set = [
         "config",
@@ -236,7 +241,7 @@ fn kctl_writes_its_configurations_into_declarative_files_if_it_may() {
     // kctl edits the files only after the group has allowed it.
     let output = cluster.kctl(&set);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("--own-config"), "{output:?}");
+    assert!(output.stderr.contains("--own-config"), "{output:?}");
     cluster.kctl(&["group", "set", "--own-config"]).ok();
     cluster.kctl(&set).ok();
     for node in &nodes {

@@ -10,8 +10,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, request};
-use kctl_tests::newcomer::agent_config;
-use kctl_tests::process::{hold, kill, signal};
+use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::process::{freeze, kill, signal};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ fn start_install(cluster: &Cluster, sources: &Path) -> String {
         "--detach",
     ]);
     assert_eq!(output.code, 0, "{output:?}");
-    output.out.trim().to_owned()
+    output.stdout.trim().to_owned()
 }
 
 #[test]
@@ -68,14 +68,18 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     });
     assert_contains(&cluster.kctl(&["node", "list"]).ok(), "‖ Held");
 
-    let first = start_install(&cluster, &plugins::good(root, "golden", "1.0.0"));
-    cluster.waits_for(&first, "NODE_HELD");
-    assert!(!cluster.directive(&cluster.nodes()[1]).contains("golden"));
+    let first = start_install(&cluster, &plugins::working(root, "golden", "1.0.0"));
+    cluster.wait_for_reason(&first, "NODE_HELD");
+    assert!(
+        !cluster
+            .plugins_directive(&cluster.nodes()[1])
+            .contains("golden")
+    );
     cluster.kctl(&["group", "hold", "-m", "night shift"]).ok();
     cluster.kctl(&["node", "unhold", &held_id]).ok();
-    cluster.waits_for(&first, "GROUP_HELD");
+    cluster.wait_for_reason(&first, "GROUP_HELD");
     cluster.kctl(&["group", "unhold"]).ok();
-    assert_eq!(cluster.wait_ended(&first)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&first)["phase"], "Succeeded");
 
     // A window that is days away, so that it cannot open during the test.
     // Day 0 of the Unix epoch was a Thursday.
@@ -83,37 +87,37 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][((days + 3) % 7) as usize];
     let output = cluster.kctl(&["group", "set", "--window", "whenever"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("WINDOW_INVALID"), "{output:?}");
+    assert!(output.stderr.contains("WINDOW_INVALID"), "{output:?}");
 
     cluster
         .kctl(&["group", "set", "--window", &format!("{day} 10:00-10:30")])
         .ok();
     let output = cluster.kctl(&["group", "list"]);
     assert!(
-        output.out.contains(&format!("{day} 10:00-10:30 UTC")),
+        output.stdout.contains(&format!("{day} 10:00-10:30 UTC")),
         "{output:?}"
     );
 
-    let second = start_install(&cluster, &plugins::good(root, "silver", "1.0.0"));
-    cluster.waits_for(&second, "WINDOW_CLOSED");
+    let second = start_install(&cluster, &plugins::working(root, "silver", "1.0.0"));
+    cluster.wait_for_reason(&second, "WINDOW_CLOSED");
     for node in &cluster.nodes() {
-        assert!(!cluster.directive(node).contains("silver"));
+        assert!(!cluster.plugins_directive(node).contains("silver"));
     }
     cluster.kctl(&["group", "set", "--no-windows"]).ok();
-    assert_eq!(cluster.wait_ended(&second)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&second)["phase"], "Succeeded");
 
     // A removal is refused while the group expects a node that has no agent.
     cluster.kctl(&["group", "set", "--expect-nodes", "3"]).ok();
     let output = cluster.kctl(&["plugin", "remove", "silver", "--all-nodes", "--yes"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("UNEXPECTED_NODES"), "{output:?}");
+    assert!(output.stderr.contains("UNEXPECTED_NODES"), "{output:?}");
     assert!(
         output
-            .err
+            .stderr
             .contains("kctl group set default --expect-nodes 2"),
         "{output:?}"
     );
-    assert_contains(&cluster.kctl(&["group", "list"]).out, "2 of 3");
+    assert_contains(&cluster.kctl(&["group", "list"]).stdout, "2 of 3");
 
     cluster.kctl(&["group", "set", "--expect-nodes", "2"]).ok();
     cluster
@@ -130,7 +134,7 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
         "group.windows",
         "group.expect-nodes",
     ] {
-        assert!(audit.out.contains(verb), "{verb} in {audit:?}");
+        assert!(audit.stdout.contains(verb), "{verb} in {audit:?}");
     }
 }
 
@@ -178,13 +182,13 @@ fn a_node_is_drained_while_its_kong_reloads() {
     let dir = add_load_balancer_hooks(&cluster, &node);
     let log = || fs::read_to_string(dir.join("lb.log")).unwrap_or_default();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     assert_eq!(log(), format!("out {name} 0\nin {name} 1\n"));
 
     // If the node cannot be drained, the agent changes nothing and reports why.
     fs::write(dir.join("lb.full"), "").unwrap();
-    let reloads = cluster.hups(&cluster.node(&name));
+    let reloads = cluster.sighup_count(&cluster.node(&name));
     let output = cluster.kctl(&[
         "plugin",
         "remove",
@@ -193,13 +197,17 @@ fn a_node_is_drained_while_its_kong_reloads() {
         "--yes",
         "--detach",
     ]);
-    let removal = output.out.trim().to_owned();
-    cluster.waits_for(&removal, "DRAIN_FAILED");
-    assert_eq!(cluster.hups(&cluster.node(&name)), reloads);
-    assert!(cluster.directive(&cluster.node(&name)).contains("golden"));
+    let removal = output.stdout.trim().to_owned();
+    cluster.wait_for_reason(&removal, "DRAIN_FAILED");
+    assert_eq!(cluster.sighup_count(&cluster.node(&name)), reloads);
+    assert!(
+        cluster
+            .plugins_directive(&cluster.node(&name))
+            .contains("golden")
+    );
 
     fs::remove_file(dir.join("lb.full")).unwrap();
-    assert_eq!(cluster.wait_ended(&removal)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&removal)["phase"], "Succeeded");
     assert!(
         log().ends_with(&format!("out {name} 1\nin {name} 0\n")),
         "{}",
@@ -228,7 +236,7 @@ fn a_decommissioned_node_returns_only_after_approval() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let node = cluster.nodes()[2].clone();
     let name = id(&node);
@@ -236,12 +244,12 @@ fn a_decommissioned_node_returns_only_after_approval() {
     // `--attest` is only for nodes that are gone.
     let output = cluster.kctl(&["node", "decommission", &name, "--attest", "--yes"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("NODE_IS_LIVE"), "{output:?}");
+    assert!(output.stderr.contains("NODE_IS_LIVE"), "{output:?}");
     cluster
         .kctl(&["node", "decommission", &name, "--yes", "-m", "rack is sold"])
         .ok();
-    assert!(cluster.files(&node, "golden").is_empty());
-    assert!(!cluster.directive(&node).contains("golden"));
+    assert!(cluster.plugin_files(&node, "golden").is_empty());
+    assert!(!cluster.plugins_directive(&node).contains("golden"));
 
     // Its agent keeps connecting, and is rejected.
     until("the node to be rejected", || {
@@ -249,18 +257,18 @@ fn a_decommissioned_node_returns_only_after_approval() {
     });
     assert_eq!(
         cluster
-            .install(&plugins::good(root, "silver", "1.0.0"))
+            .install(&plugins::working(root, "silver", "1.0.0"))
             .code,
         0,
         "operations must continue without the node"
     );
-    assert!(!cluster.directive(&node).contains("silver"));
+    assert!(!cluster.plugins_directive(&node).contains("silver"));
 
     cluster
         .kctl(&["node", "approve", &name, "-m", "bought back"])
         .ok();
     until("the node to have all plugins again", || {
-        let directive = cluster.directive(&node);
+        let directive = cluster.plugins_directive(&node);
         (directive.contains("golden") && directive.contains("silver")).then_some(())
     });
     assert_eq!(node_status(&cluster, &name)["state"], "Live");
@@ -271,7 +279,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
 
     // The agent lost its state, so it looks like another installation with the same name.
@@ -299,7 +307,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
         (node_status(&cluster, &name)["state"] == "Live").then_some(())
     });
     until("its plugin to be verified again", || {
-        let loaded = cluster.loaded(&cluster.node(&name), "golden");
+        let loaded = cluster.loaded_version(&cluster.node(&name), "golden");
         let node = node_status(&cluster, &name);
         let stage = node["plugins"]
             .as_array()?
@@ -311,7 +319,7 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
 
     // A removal waits for an unreachable node until a person attests that it is gone.
     let lost_node = cluster.nodes()[2].clone();
-    hold(&lost_node["agent_pid"]);
+    freeze(&lost_node["agent_pid"]);
     let output = cluster.kctl(&[
         "plugin",
         "remove",
@@ -320,8 +328,8 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
         "--yes",
         "--detach",
     ]);
-    let removal = output.out.trim().to_owned();
-    cluster.waits_for(&removal, "AGENT_UNREACHABLE");
+    let removal = output.stdout.trim().to_owned();
+    cluster.wait_for_reason(&removal, "AGENT_UNREACHABLE");
     until("its connection to time out", || {
         let output = cluster.kctl(&[
             "node",
@@ -333,12 +341,12 @@ fn a_reinstalled_node_is_approved_and_a_lost_one_is_attested() {
             "fire",
         ]);
         assert!(
-            output.code == 0 || output.err.contains("NODE_IS_LIVE"),
+            output.code == 0 || output.stderr.contains("NODE_IS_LIVE"),
             "{output:?}"
         );
         (output.code == 0).then_some(())
     });
-    let operation = cluster.wait_ended(&removal);
+    let operation = cluster.wait_until_ended(&removal);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     assert_eq!(operation["partial"], false, "{operation:#}");
 
@@ -360,7 +368,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     let [first, others @ ..] = &cluster.nodes()[..] else {
         panic!("no nodes")
     };
-    let sources = plugins::good(root, "golden", "1.0.0");
+    let sources = plugins::working(root, "golden", "1.0.0");
     let output = cluster.kctl(&[
         "plugin",
         "install",
@@ -370,7 +378,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     ]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("Do not configure the plugin yet"),
+        output.stdout.contains("Do not configure the plugin yet"),
         "{output:?}"
     );
 
@@ -396,7 +404,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
         "{problems:#}"
     );
 
-    let status_text = cluster.kctl(&["status"]).out;
+    let status_text = cluster.kctl(&["status"]).stdout;
     assert!(
         others.iter().all(|node| status_text.contains(&id(node))),
         "{status_text}"
@@ -417,7 +425,7 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
 
     let doctor = cluster.kctl(&["doctor"]);
     assert_eq!(doctor.code, exit_code::ERROR, "{doctor:?}");
-    assert!(doctor.out.contains(fix_command), "{doctor:?}");
+    assert!(doctor.stdout.contains(fix_command), "{doctor:?}");
 
     cluster
         .kctl(&["plugin", "enable", "golden", "--all-nodes"])

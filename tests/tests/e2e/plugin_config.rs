@@ -39,7 +39,7 @@ fn start_cluster() -> Cluster {
         );
     }
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     cluster
 }
@@ -96,13 +96,13 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
 
     let output = run_on_file(&cluster, "apply", &deck_file, &["-y"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("2 created"), "{output:?}");
+    assert!(output.stdout.contains("2 created"), "{output:?}");
     let entities_after = entities(&cluster);
     assert_eq!(entities_after.len(), 3, "{entities_after:#?}");
     assert!(entities_after.contains(&before[0]), "{entities_after:#?}");
 
     let output = run_on_file(&cluster, "diff", &deck_file, &["--exit-code", "-o", "json"]);
-    let report: Value = serde_json::from_str(&output.out).unwrap();
+    let report: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(report["unchanged"], 2, "{output:?}");
     run_on_file(&cluster, "apply", &deck_file, &["-y"]).ok();
@@ -150,20 +150,20 @@ fn files_are_applied_once_and_restored_when_others_change_kong() {
     until("a record of that", || {
         cluster
             .kctl(&["audit"])
-            .out
+            .stdout
             .contains("config.heal")
             .then_some(())
     });
 
     // A field that is declared secret is masked.
     assert_contains(
-        &cluster.kctl(&["config", "list", "-o", "json"]).out,
+        &cluster.kctl(&["config", "list", "-o", "json"]).stdout,
         "x-zero",
     );
     cluster
         .kctl(&["group", "set", "--secret-fields", "golden=config.header"])
         .ok();
-    let list = cluster.kctl(&["config", "list", "-o", "json"]).out;
+    let list = cluster.kctl(&["config", "list", "-o", "json"]).stdout;
     assert!(!list.contains("x-zero"), "{list}");
     assert!(list.contains("****"), "{list}");
 }
@@ -266,7 +266,7 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
     assert!(request(Method::PUT, &foreign_url, Some(body)).unwrap().0 < 300);
     let output = cluster.kctl(&["apply", "--plan", outdated_plan.to_str().unwrap(), "-y"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("CONFIG_PLAN_OUTDATED"), "{output:?}");
+    assert!(output.stderr.contains("CONFIG_PLAN_OUTDATED"), "{output:?}");
     assert_eq!(request(Method::DELETE, &foreign_url, None).unwrap().0, 204);
 
     // A fresh plan applies, but only once.
@@ -274,9 +274,9 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
     cluster.kctl(&["apply", "--plan", plan, "-y"]).ok();
     let output = cluster.kctl(&["apply", "--plan", plan, "-y", "-o", "json"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("CONFIG_PLAN_OUTDATED"), "{output:?}");
+    assert!(output.stderr.contains("CONFIG_PLAN_OUTDATED"), "{output:?}");
     assert_eq!(
-        serde_json::from_str::<Value>(&output.out).unwrap()["problems"][0]["code"],
+        serde_json::from_str::<Value>(&output.stdout).unwrap()["problems"][0]["code"],
         "CONFIG_PLAN_OUTDATED"
     );
 
@@ -296,7 +296,7 @@ fn a_removed_plugin_takes_its_configurations_along_and_brings_them_back() {
     let output = run_on_file(&cluster, "apply", &deck_file, &["-y"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert!(
-        output.out.contains("CONFIG_PLUGIN_NOT_ENABLED"),
+        output.stdout.contains("CONFIG_PLUGIN_NOT_ENABLED"),
         "{output:?}"
     );
     assert_eq!(cluster.json(&["config", "list"])[0]["state"], "suspended");
@@ -315,7 +315,7 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
     run_on_file(&cluster, "apply", &deck_file, &["-y"]).ok();
     cluster.remove("golden").ok();
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     assert_eq!(cluster.json(&["config", "list"]), json!([]));
 
@@ -367,7 +367,7 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
     run_on_file(&cluster, "apply", &deck_file, &["-y"]).ok();
 
     // The new schema allows five characters, which `x-zero` exceeds.
-    let strict_release = plugins::good(cluster.temp(), "golden", "2.0.0");
+    let strict_release = plugins::working(cluster.temp(), "golden", "2.0.0");
     let schema = strict_release.join("kong/plugins/golden/schema.lua");
     let strict_schema = plugins::SCHEMA
         .replace("NAME", "golden")
@@ -382,7 +382,7 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
     ];
     let assert_upgrade_is_refused = |preflight| {
         let output = cluster.kctl(&[&install[..], &["--preflight", preflight]].concat());
-        let text = output.out + &output.err;
+        let text = output.stdout + &output.stderr;
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{text}");
         assert!(text.contains("CONFIG_BREAKS"), "{text}");
         assert!(text.contains("route r0 ("), "{text}");
@@ -405,7 +405,7 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
 #[test]
 fn a_plugin_that_a_node_lacks_cannot_be_configured() {
     let cluster = Cluster::start(1, 2);
-    let golden = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let golden = plugins::working(cluster.temp(), "golden", "1.0.0");
     cluster
         .kctl(&[
             "plugin",
@@ -418,8 +418,8 @@ fn a_plugin_that_a_node_lacks_cannot_be_configured() {
     let output = cluster.kctl(&["config", "set", "golden", "-y"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
     assert!(
-        output.err.contains("CONFIG_PLUGIN_NOT_EVERYWHERE"),
+        output.stderr.contains("CONFIG_PLUGIN_NOT_EVERYWHERE"),
         "{output:?}"
     );
-    assert!(output.err.contains("kong-2"), "{output:?}");
+    assert!(output.stderr.contains("kong-2"), "{output:?}");
 }

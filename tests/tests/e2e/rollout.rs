@@ -8,7 +8,7 @@ mod webhook;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
-use kctl_tests::process::{hold, signal};
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> KctlOutput {
 fn start_install(cluster: &Cluster, path: &Path, extra_args: &[&str]) -> String {
     let output = install(cluster, path, &[extra_args, &["--detach"]].concat());
     assert_eq!(output.code, 0, "{output:?}");
-    output.out.trim().to_owned()
+    output.stdout.trim().to_owned()
 }
 
 fn kctl_operation(cluster: &Cluster, args: &[&str]) -> KctlOutput {
@@ -38,14 +38,14 @@ fn kctl_operation(cluster: &Cluster, args: &[&str]) -> KctlOutput {
 #[track_caller]
 fn assert_conflict(output: &KctlOutput, code: &str) {
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains(code), "{code}: {output:?}");
+    assert!(output.stderr.contains(code), "{code}: {output:?}");
 }
 
 fn count_nodes_with(cluster: &Cluster, plugin: &str) -> usize {
-    cluster.loaded_on(plugin).iter().flatten().count()
+    cluster.loaded_versions(plugin).iter().flatten().count()
 }
 
-/// Makes [`plugins::poisonable`] fail on this node, until the returned file is deleted.
+/// Makes [`plugins::broken_on_poisoned_node`] fail on this node, until the returned file is deleted.
 fn poison(cluster: &Cluster, node: &str) -> PathBuf {
     let path = Path::new(cluster.node(node)["prefix"].as_str().unwrap()).join("poison");
     std::fs::write(&path, "").unwrap();
@@ -72,7 +72,7 @@ fn reload_counts(cluster: &Cluster) -> Vec<usize> {
     cluster
         .nodes()
         .iter()
-        .map(|node| cluster.hups(node))
+        .map(|node| cluster.sighup_count(node))
         .collect()
 }
 
@@ -93,14 +93,20 @@ fn assert_failure_rolls_back(cluster: &Cluster) {
         .collect();
     let output = install(
         cluster,
-        &plugins::poisonable(cluster.temp(), "moody", "1.0.0"),
+        &plugins::broken_on_poisoned_node(cluster.temp(), "moody", "1.0.0"),
         &[&WAVES[..], &["--bake", "2s"]].concat(),
     );
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains("this node is poisoned"), "{output:?}");
-    assert!(output.err.contains("kong-5"), "{output:?}");
-    assert!(output.err.contains("BAKING"), "{output:?}");
-    assert!(output.err.contains("kctl operation promote"), "{output:?}");
+    assert!(
+        output.stderr.contains("this node is poisoned"),
+        "{output:?}"
+    );
+    assert!(output.stderr.contains("kong-5"), "{output:?}");
+    assert!(output.stderr.contains("BAKING"), "{output:?}");
+    assert!(
+        output.stderr.contains("kctl operation promote"),
+        "{output:?}"
+    );
     assert_eq!(count_nodes_with(cluster, "moody"), 0);
 
     let reloads = reload_counts(cluster);
@@ -116,9 +122,9 @@ fn assert_failure_rolls_back(cluster: &Cluster) {
     );
 
     for (node, before) in cluster.nodes().iter().zip(&before) {
-        assert!(cluster.files(node, "moody").is_empty());
-        assert!(!cluster.directive(node).contains("moody"));
-        if cluster.hups(node) == 0 {
+        assert!(cluster.plugin_files(node, "moody").is_empty());
+        assert!(!cluster.plugins_directive(node).contains("moody"));
+        if cluster.sighup_count(node) == 0 {
             assert_eq!(&cluster.footprint(node), before);
         }
     }
@@ -144,10 +150,10 @@ fn assert_failure_pauses_until_retry(cluster: &Cluster, poison_file: &Path) {
     let before = reload_counts(cluster);
     let id = start_install(
         cluster,
-        &plugins::poisonable(cluster.temp(), "moody", "1.0.1"),
+        &plugins::broken_on_poisoned_node(cluster.temp(), "moody", "1.0.1"),
         &[&WAVES[..], &["--on-failure", "pause"]].concat(),
     );
-    let operation = cluster.waits_for(&id, "FAILURE_PAUSED");
+    let operation = cluster.wait_for_reason(&id, "FAILURE_PAUSED");
     assert_eq!(operation["phase"], "Paused");
     assert!(
         operation.to_string().contains("this node is poisoned"),
@@ -163,14 +169,14 @@ fn assert_failure_pauses_until_retry(cluster: &Cluster, poison_file: &Path) {
     std::fs::remove_file(poison_file).unwrap();
     kctl_operation(cluster, &["retry", &id, "--failed-only", "-m", "mended"]).ok();
     assert_eq!(
-        cluster.loaded_on("moody"),
+        cluster.loaded_versions("moody"),
         vec![Some("1.0.1".to_owned()); 8]
     );
 
     // The retry reloaded only the failed node again.
     for (node, reloads_before) in cluster.nodes().iter().zip(&before) {
         if node["id"] != "kong-5" {
-            assert_eq!(cluster.hups(node), reloads_before + 1, "{node}");
+            assert_eq!(cluster.sighup_count(node), reloads_before + 1, "{node}");
         }
     }
 
@@ -183,7 +189,7 @@ fn assert_failure_pauses_until_retry(cluster: &Cluster, poison_file: &Path) {
         "Succeeded",
     ] {
         assert!(
-            output.out.contains(expected_text),
+            output.stdout.contains(expected_text),
             "{expected_text}: {output:?}"
         );
     }
@@ -214,10 +220,10 @@ fn a_rollout_can_be_paused_promoted_aborted_and_nodes_excused() {
 fn promote_a_paused_canary(cluster: &Cluster) {
     let id = start_install(
         cluster,
-        &plugins::good(cluster.temp(), "calm", "1.0.0"),
+        &plugins::working(cluster.temp(), "calm", "1.0.0"),
         &["--canary", "1", "--pause-after", "canary"],
     );
-    let operation = cluster.waits_for(&id, "CANARY_PAUSED");
+    let operation = cluster.wait_for_reason(&id, "CANARY_PAUSED");
     assert!(
         operation
             .to_string()
@@ -225,7 +231,7 @@ fn promote_a_paused_canary(cluster: &Cluster) {
         "{operation:#}"
     );
     assert_eq!(count_nodes_with(cluster, "calm"), 1);
-    assert_eq!(cluster.hups(&cluster.node("kong-2")), 0);
+    assert_eq!(cluster.sighup_count(&cluster.node("kong-2")), 0);
     assert_conflict(
         &kctl_operation(cluster, &["pause", &id]),
         "OPERATION_PAUSED",
@@ -253,12 +259,12 @@ fn promote_a_paused_canary(cluster: &Cluster) {
 fn pause_and_resume_a_bake(cluster: &Cluster) {
     let id = start_install(
         cluster,
-        &plugins::good(cluster.temp(), "calm", "1.1.0"),
+        &plugins::working(cluster.temp(), "calm", "1.1.0"),
         &LONG_BAKE,
     );
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
     kctl_operation(cluster, &["pause", &id, "-m", "lunch"]).ok();
-    let operation = cluster.waits_for(&id, "PAUSED");
+    let operation = cluster.wait_for_reason(&id, "PAUSED");
     assert!(operation.to_string().contains("lunch"), "{operation:#}");
     assert_eq!(operation["phase"], "Paused", "{operation:#}");
 
@@ -267,39 +273,45 @@ fn pause_and_resume_a_bake(cluster: &Cluster) {
         &kctl_operation(cluster, &["resume", &id]),
         "OPERATION_NOT_PAUSED",
     );
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
     kctl_operation(cluster, &["promote", &id]).ok();
-    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
+    assert_eq!(
+        cluster.loaded_versions("calm"),
+        vec![Some("1.1.0".to_owned()); 3]
+    );
 }
 
 /// The abort restores the former release.
 fn abort_during_a_bake(cluster: &Cluster) {
     let id = start_install(
         cluster,
-        &plugins::good(cluster.temp(), "calm", "1.2.0"),
+        &plugins::working(cluster.temp(), "calm", "1.2.0"),
         &LONG_BAKE,
     );
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
     kctl_operation(cluster, &["abort", &id, "-m", "not today"]).ok();
     let operation = cluster.operation(&id);
     assert_eq!(operation["phase"], "Aborted");
     assert_eq!(operation["error"]["code"], "ABORTED");
-    assert_eq!(cluster.loaded_on("calm"), vec![Some("1.1.0".to_owned()); 3]);
+    assert_eq!(
+        cluster.loaded_versions("calm"),
+        vec![Some("1.1.0".to_owned()); 3]
+    );
 }
 
 /// The other nodes get the release, the result is partial, and the node follows when it is back.
 fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
     let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
-    hold(&agent_pid);
+    freeze(&agent_pid);
     let id = start_install(
         cluster,
-        &plugins::good(cluster.temp(), "calm", "1.3.0"),
+        &plugins::working(cluster.temp(), "calm", "1.3.0"),
         &[],
     );
-    cluster.waits_for(&id, "AGENT_UNREACHABLE");
+    cluster.wait_for_reason(&id, "AGENT_UNREACHABLE");
     let output = kctl_operation(cluster, &["excuse", &id, "--node", "kong-2"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("INVALID_REASON"), "{output:?}");
+    assert!(output.stderr.contains("INVALID_REASON"), "{output:?}");
 
     kctl_operation(
         cluster,
@@ -309,24 +321,24 @@ fn excuse_a_node_from_an_upgrade(cluster: &Cluster) {
     let output = kctl_operation(cluster, &["status", &id, "-w"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        output.err.contains("excused kong-2: in repair"),
+        output.stderr.contains("excused kong-2: in repair"),
         "{output:?}"
     );
-    assert!(output.err.contains("partial"), "{output:?}");
+    assert!(output.stderr.contains("partial"), "{output:?}");
 
     let operation = cluster.operation(&id);
     assert_eq!(operation["phase"], "Succeeded");
     assert_eq!(operation["partial"], true);
     signal(&agent_pid, "CONT");
     until("the excused node to follow", || {
-        (cluster.loaded_on("calm") == vec![Some("1.3.0".to_owned()); 3]).then_some(())
+        (cluster.loaded_versions("calm") == vec![Some("1.3.0".to_owned()); 3]).then_some(())
     });
 }
 
 /// The excused node completes the removal when it is back.
 fn excuse_a_node_from_a_removal(cluster: &Cluster) {
     let agent_pid = cluster.node("kong-2")["agent_pid"].clone();
-    hold(&agent_pid);
+    freeze(&agent_pid);
     let args = [
         "plugin",
         "remove",
@@ -338,11 +350,11 @@ fn excuse_a_node_from_a_removal(cluster: &Cluster) {
         "canary",
     ];
     let id = cluster.kctl(&args).ok().trim().to_owned();
-    cluster.waits_for(&id, "CANARY_PAUSED");
+    cluster.wait_for_reason(&id, "CANARY_PAUSED");
     kctl_operation(cluster, &["promote", &id, "--detach"]).ok();
-    cluster.waits_for(&id, "AGENT_UNREACHABLE");
+    cluster.wait_for_reason(&id, "AGENT_UNREACHABLE");
     kctl_operation(cluster, &["excuse", &id, "--node", "kong-2", "-m", "gone"]).ok();
-    assert_eq!(cluster.wait_ended(&id)["partial"], true);
+    assert_eq!(cluster.wait_until_ended(&id)["partial"], true);
     assert_eq!(count_nodes_with(cluster, "calm"), 1);
 
     // Meanwhile the plugin is configured through the node that still has it. kctl reports this until the entity is
@@ -371,7 +383,7 @@ fn excuse_a_node_from_a_removal(cluster: &Cluster) {
     signal(&agent_pid, "CONT");
     until("the excused node to remove the plugin", || {
         let node = cluster.node("kong-2");
-        (count_nodes_with(cluster, "calm") == 0 && cluster.files(&node, "calm").is_empty())
+        (count_nodes_with(cluster, "calm") == 0 && cluster.plugin_files(&node, "calm").is_empty())
             .then_some(())
     });
 }

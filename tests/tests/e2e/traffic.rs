@@ -12,8 +12,8 @@ mod rescue;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput, get};
+use kctl_tests::kong_nodes::{str_field, use_on_route_to, wait_until_served};
 use kctl_tests::rocks::WebServer;
-use kctl_tests::shapes::{text, until_served, use_on_route_to};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ fn reload_counts(cluster: &Cluster) -> Vec<usize> {
     cluster
         .nodes()
         .iter()
-        .map(|node| cluster.hups(node))
+        .map(|node| cluster.sighup_count(node))
         .collect()
 }
 
@@ -73,7 +73,7 @@ impl LiveRoute {
         };
         route.set_upstream_status(200);
         use_on_route_to(&route.cluster, PLUGIN, &route.upstream.url);
-        until_served(&route.cluster.nodes(), Some("1.0.0"));
+        wait_until_served(&route.cluster.nodes(), Some("1.0.0"));
         route
     }
 
@@ -87,7 +87,7 @@ impl LiveRoute {
 
 /// Starts clients, and waits for enough requests to give kctl a baseline.
 fn start_clients(nodes: &[Value]) -> Clients {
-    let clients = Clients::of(nodes);
+    let clients = Clients::start(nodes);
     until("the first requests", || {
         (clients.fewest_requests() >= 100).then_some(())
     });
@@ -96,7 +96,7 @@ fn start_clients(nodes: &[Value]) -> Clients {
 
 fn until_all_answer(nodes: &[Value], status: u16) {
     let has_status = |node: &Value| {
-        get(&format!("{}/r", text(node, "proxy"))).is_ok_and(|(actual, _)| actual == status)
+        get(&format!("{}/r", str_field(node, "proxy"))).is_ok_and(|(actual, _)| actual == status)
     };
     until(&format!("every node to answer with {status}"), || {
         nodes.iter().all(has_status).then_some(())

@@ -219,8 +219,8 @@ impl Process {
     }
 
     pub fn reserve_link_dir_number(&mut self) -> u64 {
-        self.ledger.generation += 1;
-        self.ledger.generation
+        self.ledger.reserved_link_dirs += 1;
+        self.ledger.reserved_link_dirs
     }
 
     fn accept_specs(&mut self, env: &mut Environment<'_>) {
@@ -289,7 +289,7 @@ impl Process {
             proof_holds: machine.still_runs(&ledger.proven),
             rollback_due: ledger.rollback_due,
             managed: ledger.managed.clone(),
-            idle_link_dirs: machine.link_dirs.keys().any(|dir| !used.contains(dir)),
+            has_idle_link_dirs: machine.link_dirs.keys().any(|dir| !used.contains(dir)),
             tainted: ledger.tainted.clone(),
             last_reload: ledger.last_reload,
             policy: AgentPolicy {
@@ -297,7 +297,7 @@ impl Process {
                 drains: machine.drains,
                 ..AgentPolicy::default()
             },
-            traffic: ledger.traffic,
+            drain_state: ledger.traffic,
             ..NodeObservation::default()
         }
     }
@@ -313,7 +313,7 @@ impl Process {
         let attempts = &mut self.ledger.attempts;
         let should_fail = env.chaos && env.rng.random_bool(FAILURE_CHANCE);
         match action {
-            Action::Fetch { plugin, grant, .. } if should_fail => attempts.wait(
+            Action::Fetch { plugin, grant, .. } if should_fail => attempts.retry_later(
                 &plugin,
                 grant,
                 Failure::new(Code::FETCH_FAILED, "made up"),
@@ -342,7 +342,10 @@ impl Process {
                 {
                     attempts.pass_all(&plugins, &wanted, how);
                 } else {
-                    attempts.reject(&plugins, &Failure::new(Code::PREFLIGHT_FAILED, "made up"));
+                    attempts.record_failed_preflight(
+                        &plugins,
+                        &Failure::new(Code::PREFLIGHT_FAILED, "made up"),
+                    );
                 }
             }
             Action::Enact {
@@ -390,7 +393,7 @@ impl Process {
                 let ledger = &mut self.ledger;
                 ledger
                     .next_start
-                    .arranged(&plugin, grant, &wanted, &mut ledger.attempts);
+                    .record_arranged(&plugin, grant, &wanted, &mut ledger.attempts);
                 ledger.managed.insert(plugin);
                 ledger.proven = wanted;
                 ledger.rollback_due = false;

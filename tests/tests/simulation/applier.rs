@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::entities::applier::{is_due, missing, tally, tally_attached, unknown};
+use kctl_node_agent::entities::applier::{
+    may_delete, missing_ids, record_attach_scan, record_scan, unrecorded_entities,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure};
@@ -45,7 +47,7 @@ impl Scan {
                 workspace: String::new(),
             })
             .collect();
-        let missing = missing(task, &found).into_iter().collect();
+        let missing = missing_ids(task, &found).into_iter().collect();
         Self {
             found,
             next: 0,
@@ -69,7 +71,7 @@ impl Scan {
     fn delete_next(&mut self, task: &EntityTask, env: &mut Environment<'_>) -> bool {
         while let Some(entity) = self.found.get(self.next) {
             self.next += 1;
-            if is_due(task, entity) {
+            if may_delete(task, entity) {
                 if env.entities.remove(&entity.id).is_some() {
                     env.events.push(AgentEvent::EntityDeleted {
                         id: entity.id.clone(),
@@ -88,12 +90,14 @@ impl Scan {
             env.events.push(AgentEvent::EmptyScan(task.plugin.clone()));
         }
         if task.attach.is_empty() {
-            let ids: Vec<_> = unknown(task, &self.found).map(|e| e.id.clone()).collect();
+            let ids: Vec<_> = unrecorded_entities(task, &self.found)
+                .map(|e| e.id.clone())
+                .collect();
             let saved = (!ids.is_empty()).then(|| Digest::of(ids.join(" ").as_bytes()));
             env.events.push(AgentEvent::EntitiesSaved { ids });
-            tally(report, self.found, saved);
+            record_scan(report, self.found, saved);
         } else {
-            tally_attached(report, task, self.found, self.refused);
+            record_attach_scan(report, task, self.found, self.refused);
         }
     }
 }
@@ -105,9 +109,9 @@ impl Process {
             self.scan = None;
             return self.report.take().is_some();
         };
-        let empty_report = EntityReport::of(&task);
+        let empty_report = EntityReport::for_task(&task);
         let mut report = match self.report.take() {
-            Some(report) if report.is_of_same(&empty_report) => report,
+            Some(report) if report.is_for_same_task(&empty_report) => report,
             // The task has changed, so a running scan proves nothing.
             _ => {
                 self.scan = None;

@@ -171,7 +171,7 @@ impl World {
         let is_too_late = self
             .cluster
             .live_operations()
-            .any(Operation::is_past_return);
+            .any(Operation::is_past_point_of_no_return);
         let abort_chance = if is_too_late { 0.9 } else { 0.3 };
         if self.rng.random_bool(abort_chance) && self.abort(member) {
             return;
@@ -380,7 +380,7 @@ impl World {
         let is_accepted = self.nodes.iter().any(|(id, node)| {
             let machine = &node.machine;
             // Users configure nothing through a node that has left the cluster or is leaving it.
-            let stays = self.cluster.stays(id) && !machine.is_unaccepted;
+            let stays = self.cluster.is_staying(id) && !machine.is_unaccepted;
             stays && machine.has_admin_api && machine.is_up && machine.loaded.contains_key(&name)
         });
         if is_accepted {

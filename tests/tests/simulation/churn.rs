@@ -175,7 +175,7 @@ impl ChurnChecker {
 
     /// Checks the invariant "Named" for an operation that has succeeded.
     fn check_success(&self, operation: &Operation, snapshot: &Snapshot<'_>) -> CheckResult {
-        let mut named = operation.unserved();
+        let mut named = operation.missed_nodes();
         named.extend(
             operation
                 .churn

@@ -10,11 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_control_plane::state::configs::{ConfigRevision, Configs, is_suspended, suspended};
+use kctl_control_plane::state::configs::{
+    ConfigRevision, Configs, is_suspended, suspended_plugins,
+};
 use kctl_control_plane::state::maintenance::GroupChange;
 use kctl_control_plane::state::operation::RequestKey;
 use kctl_control_plane::state::{ClusterState, Command};
-use kctl_node_agent::entities::configs::{FinishedTask, asks_first, is_due, remaining};
+use kctl_node_agent::entities::configs::{
+    FinishedTask, may_write, must_confirm_task, remaining_task,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::digest::Digest;
@@ -191,7 +195,7 @@ impl ConfigStore {
                     return Ok(());
                 };
                 let set = &self.sets[&newest.set];
-                let except = suspended(cluster, record);
+                let except = suspended_plugins(cluster, record);
                 let is_excused = |id: &String, plugin: &PluginName| {
                     refused.contains_key(id)
                         || self.drift_since_set.contains(id)
@@ -246,7 +250,7 @@ impl Process {
             self.finish_round(round);
             return true;
         }
-        if !round.confirmed && asks_first(true) {
+        if !round.confirmed && must_confirm_task(true) {
             if env.config_grant != Some(round.task.grant) {
                 return self.report_waiting(&round.task, Code::STALE_GRANT);
             }
@@ -328,9 +332,9 @@ impl Process {
         let mut pending_writes = env
             .config_store
             .differences(env.entities, set, &task.except);
-        let remaining_task = remaining(&task, self.configs.done.as_ref());
+        let remaining_task = remaining_task(&task, self.configs.done.as_ref());
         pending_writes.retain(|(id, _)| {
-            is_due(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
+            may_write(&remaining_task, &set.changed, id) || remaining_task.refused.contains_key(id)
         });
 
         // Rejected configurations are tried again now and then.
@@ -367,7 +371,7 @@ impl Process {
             .report
             .clone()
             .filter(|report| report.grant == task.grant);
-        known.unwrap_or_else(|| ConfigReport::of(task))
+        known.unwrap_or_else(|| ConfigReport::for_task(task))
     }
 
     /// Reports why the work cannot continue. Returns whether that changed the report.
@@ -460,8 +464,8 @@ impl World {
 
     fn is_enabled_everywhere(&self, member: usize, plugin: &PluginName) -> bool {
         let member = &self.members[member];
-        member.inventory.with(|fleet| {
-            member.state.staying_in(&group()).all(|(node, _)| {
+        member.inventory.with_fleet(|fleet| {
+            member.state.staying_nodes_of(&group()).all(|(node, _)| {
                 let status = fleet
                     .status(node)
                     .and_then(|status| status.plugins.get(plugin));
@@ -512,7 +516,7 @@ impl World {
             return None;
         }
 
-        let except = suspended(&self.cluster, record);
+        let except = suspended_plugins(&self.cluster, record);
         let set = &self.config_store.sets[&newest.set];
         let differences = self.config_store.differences(&self.entities, set, &except);
         let refused = newest.applied.as_ref()?;

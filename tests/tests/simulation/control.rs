@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::inventory::{Inventory, SessionHandle};
 use kctl_control_plane::rollout;
-use kctl_control_plane::rollout::ephemeral::{Arrival, Newcomer, arrival};
-use kctl_control_plane::rollout::fleet::{RejectReason, RejectedAgent, stranger};
+use kctl_control_plane::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_control_plane::rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
 use kctl_control_plane::state::ephemeral::EphemeralAgent;
 use kctl_control_plane::state::operation::Verdict;
-use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply, presented};
+use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply, plan_registration};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
@@ -111,7 +111,7 @@ impl Member {
     pub fn new() -> Self {
         Self {
             applied: 0,
-            state: ClusterState::current(),
+            state: ClusterState::at_supported_level(),
             inventory: Inventory::default(),
             leads: false,
             deposed_at: None,
@@ -166,7 +166,7 @@ impl Member {
         let at = self.clock(now);
         let plan = self
             .inventory
-            .with(|fleet| rollout::plan(&self.state, fleet, at));
+            .with_fleet(|fleet| rollout::plan(&self.state, fleet, at));
         self.waiting = plan
             .report
             .values()
@@ -193,8 +193,8 @@ impl Member {
 
     fn rejection_reason(&self, sender: &AgentIdentity, generation: u64) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(&sender.node);
-        let last_followed = self.inventory.followed(&sender.node);
-        stranger(
+        let last_followed = self.inventory.observed_generation(&sender.node);
+        find_reject_reason(
             &self.state,
             &sender.node,
             &sender.nonce,
@@ -217,12 +217,12 @@ impl Member {
             node: &sender.node,
             agent: sender.ephemeral.clone()?,
             kong: &status.kong,
-            stranger: self.rejection_reason(sender, generation),
+            mismatch: self.rejection_reason(sender, generation),
             connected: self.inventory.is_connected(&sender.node),
         };
         Some(
             self.inventory
-                .with(|fleet| arrival(&self.state, fleet, self.clock(now), newcomer)),
+                .with_fleet(|fleet| decide_arrival(&self.state, fleet, self.clock(now), newcomer)),
         )
     }
 
@@ -242,7 +242,7 @@ impl Member {
             group: group(),
             since: self.clock(now),
         };
-        self.inventory.refuse(&sender.node, rejection);
+        self.inventory.record_rejection(&sender.node, rejection);
         Some(why)
     }
 
@@ -256,7 +256,7 @@ impl Member {
 
     /// The registration that must be committed before a report of this agent counts, if one is needed.
     pub fn registration(&self, sender: &AgentIdentity, status: &NodeStatus) -> Option<Command> {
-        presented(
+        plan_registration(
             &self.state,
             &sender.node,
             &group(),
@@ -316,7 +316,7 @@ impl Member {
             return false;
         };
         self.inventory
-            .heard(&server_session.handle, self.clock(now));
+            .record_heartbeat(&server_session.handle, self.clock(now));
         true
     }
 

@@ -159,7 +159,7 @@ impl Checker {
         if let Some(violation) = invariants::check(snapshot.cluster).first() {
             return Err(Violation::new(
                 "I6",
-                format!("{}: {}", violation.law, violation.detail),
+                format!("{}: {}", violation.invariant, violation.detail),
             ));
         }
         if let Some(newcomer) = self.node_lifecycle.newcomer(command) {
@@ -205,7 +205,8 @@ impl Checker {
             } => self.check_barrier(&operations[operation], *from, snapshot)?,
             Command::Intervene { operation, .. } => {
                 let operation = &operations[operation];
-                let is_too_late = is_aborted_removal(operation) && operation.is_past_return();
+                let is_too_late =
+                    is_aborted_removal(operation) && operation.is_past_point_of_no_return();
                 require(UNLOAD_BARRIER, !is_too_late, || {
                     format!(
                         "{} rolls back although files are being deleted",

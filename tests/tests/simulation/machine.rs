@@ -283,7 +283,7 @@ impl Machine {
                 master_pid: self.pid,
                 ..KongFacts::default()
             },
-            old_sets: self.long_lived_sets,
+            old_worker_sets: self.long_lived_sets,
             conf_plugins: Some(self.conf.names()),
             prepared_plugins: Some(self.prepared.names()),
             conf_link_dir: self.conf.link_dir.clone(),

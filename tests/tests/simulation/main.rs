@@ -144,7 +144,7 @@ fn outcome_labels(operation: &Operation) -> Vec<&'static str> {
     match operation.phase {
         Phase::Succeeded => {
             labels.push("operations that succeeded");
-            if operation.unserved().iter().any(pods::is_pod) {
+            if operation.missed_nodes().iter().any(pods::is_pod) {
                 labels.push("succeeded without a silent pod");
             }
             if operation.undo_to.is_some() {

@@ -204,7 +204,7 @@ impl World {
     /// Approves an agent that was rejected.
     pub fn approve(&mut self, member: usize) {
         let inventory = &self.members[member].inventory;
-        let rejection = inventory.with(|fleet| {
+        let rejection = inventory.with_fleet(|fleet| {
             fleet
                 .refused
                 .iter()
@@ -216,7 +216,7 @@ impl World {
         };
         let connected = inventory.is_connected(&id);
         // An agent that no longer exists does not wait for approval.
-        inventory.admit(&id);
+        inventory.clear_rejection(&id);
         // A pod needs no approval, unless a person decommissioned it.
         let needs_approval = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
         let is_waiting = needs_approval
@@ -225,7 +225,7 @@ impl World {
                 .get(&id)
                 .is_some_and(|n| n.agent.ledger.nonce == rejection.nonce);
         if let Ok(command) =
-            rejection.admission(&self.members[member].state, id, connected, String::new())
+            rejection.into_approval(&self.members[member].state, id, connected, String::new())
             && is_waiting
         {
             self.count("approved");

@@ -226,7 +226,7 @@ impl World {
             Some(Arrival::Clone(_)) => {
                 member
                     .inventory
-                    .found_clone(&sender.node, member.clock(self.now));
+                    .record_clone(&sender.node, member.clock(self.now));
                 "pod taken for a clone"
             }
             Some(Arrival::Early(_)) => "pod waits for a lease",

@@ -96,7 +96,7 @@ impl LifecycleChecker {
                     require("Held", !is_held, || {
                         format!("{operation} dispatches {id}, which is held")
                     })?;
-                    require("Left", cluster.stays(id), || {
+                    require("Left", cluster.is_staying(id), || {
                         format!("{operation} dispatches {id}, which is leaving or has left")
                     })?;
                 }
@@ -122,7 +122,7 @@ impl LifecycleChecker {
     /// Notes when a node begins to leave, and when that is cancelled.
     fn track_decommission(&mut self, node: &NodeId, change: &NodeChange, cluster: &ClusterState) {
         let record = cluster.nodes.get(node);
-        if let Some(grant) = record.and_then(|record| record.leaves_under()) {
+        if let Some(grant) = record.and_then(|record| record.leaving_grant()) {
             self.leaving.entry(node.clone()).or_insert(grant.index);
         } else if let Some(since) = self.leaving.remove(node)
             && *change == NodeChange::Stay
@@ -213,13 +213,13 @@ impl LifecycleChecker {
 impl Snapshot<'_> {
     /// Whether the machine is a node of the cluster, in the state that the cluster knows.
     pub fn is_known(&self, node: &NodeId, machine: &Machine) -> bool {
-        !machine.is_unaccepted && self.cluster.stays(node)
+        !machine.is_unaccepted && self.cluster.is_staying(node)
     }
 
     /// Whether the agent follows the cluster's present decisions: its node is neither leaving nor silent, and its spec is newer than its
     /// acceptance.
     pub fn is_member(&self, node: &NodeId, generation: u64) -> bool {
         let record = self.cluster.nodes.get(node);
-        record.is_some_and(|r| r.stays() && r.since.index <= generation)
+        record.is_some_and(|r| r.is_staying() && r.since.index <= generation)
     }
 }

@@ -50,7 +50,7 @@ impl World {
             let is_too_late = self
                 .cluster
                 .live_operations()
-                .any(Operation::is_past_return);
+                .any(Operation::is_past_point_of_no_return);
             let abort_chance = if is_too_late { 0.3 } else { 0.01 };
             if self.users_abort && self.rng.random_bool(abort_chance) {
                 self.abort(self.leader);
@@ -145,7 +145,7 @@ impl World {
             .filter_map(|n| self.spec_mismatch(n))
             .collect();
         let waiting = &self.members[self.leader].waiting;
-        let node_reasons = self.members[self.leader].inventory.with(|fleet| {
+        let node_reasons = self.members[self.leader].inventory.with_fleet(|fleet| {
             let mut reasons = Vec::new();
             for (node, report) in fleet.reports.iter() {
                 for (plugin, status) in report.status.plugins.iter() {
@@ -178,7 +178,7 @@ impl World {
 
     fn is_node_settled(&self, id: &NodeId) -> bool {
         let record = self.cluster.nodes.get(id);
-        record.is_some_and(|record| record.hold.is_none() && record.stays())
+        record.is_some_and(|record| record.hold.is_none() && record.is_staying())
             && !self.is_awaited(id)
             && self.has_current_spec(id)
             && self.spec_mismatch(id).is_none()

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kctl_control_plane::rollout::runbook;
-use kctl_control_plane::state::history::taken_away;
+use kctl_control_plane::state::history::last_removal_with_entities;
 use kctl_control_plane::state::model::{Release, Target};
 use kctl_control_plane::state::operation::{
     Intervention, Interventions, Operation, OperationKind, Phase, Policy, RequestKey, Step,
@@ -111,7 +111,7 @@ pub fn undo(
     }
     let mut operation = install_operation(state, plugin, target_entry.release, options)?;
     operation.undo_to = Some(target_entry.number);
-    if let Some(removal) = taken_away(record, plugin) {
+    if let Some(removal) = last_removal_with_entities(record, plugin) {
         operation.entities.clone_from(&removal.entities);
         operation.saved.clone_from(&removal.saved);
         operation.steps.push(Step::new(StepKind::Attach, 0, []));
@@ -132,7 +132,7 @@ pub fn remove(
         .filter(|p| p.operation.is_none())?;
     let release = installed.release?;
     if !state
-        .staying_in(&group())
+        .staying_nodes_of(&group())
         .any(|(_, n)| n.facts.has_admin_api)
     {
         return None;
@@ -189,7 +189,7 @@ pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
 
 fn staying_nodes(state: &ClusterState) -> Vec<NodeId> {
     state
-        .staying_in(&group())
+        .staying_nodes_of(&group())
         .map(|(id, _)| id.clone())
         .collect()
 }

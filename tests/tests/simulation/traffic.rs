@@ -153,7 +153,7 @@ impl World {
             Phase::Failed,
             "a release that fails requests",
         )?;
-        let changed_nodes = self.cluster.operations[&id].touched(&[StepKind::Enable]);
+        let changed_nodes = self.cluster.operations[&id].dispatched_nodes(&[StepKind::Enable]);
         if changed_nodes.len() != 1 {
             return Err(Violation::new(
                 "I22",

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
-use kctl_node_agent::boot_gate::plan::{arranged, plan};
+use kctl_node_agent::boot_gate::plan::{plan, record_arranged};
 use kctl_node_agent::ledger::LedgerState;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, NodeSpec, Placement, ReleaseRef};
@@ -93,7 +93,7 @@ impl Node {
         self.machine.conf.edit(&wanted);
         self.machine.prepared = self.machine.conf.clone();
         if is_pod(&spec.node) {
-            arranged(&mut process.ledger, spec, &wanted, true);
+            record_arranged(&mut process.ledger, spec, &wanted, true);
         }
         self.agent.ledger = process.ledger.clone();
     }
@@ -154,7 +154,7 @@ impl World {
             chaos: true,
             users_abort: false,
             log: Vec::new(),
-            cluster: ClusterState::current(),
+            cluster: ClusterState::at_supported_level(),
             members: (0..MEMBERS).map(|_| Member::new()).collect(),
             leader: 0,
             proposals: Vec::new(),

@@ -67,7 +67,7 @@ impl Disk for MemoryDisk {
             .collect())
     }
 
-    fn simulated(&self) -> Option<Duration> {
+    fn simulated_latency(&self) -> Option<Duration> {
         Some(self.latency)
     }
 }

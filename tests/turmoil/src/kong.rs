@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_node_agent::gateway::{
     Changes, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation, Pace,
     Preflight, Progress, Runtime, Traffic, TrafficSample, WantedPlugins,
@@ -150,7 +150,7 @@ impl Runtime for Kong {
         self.with_node(|node| u32::try_from(node.old_worker_sets.len()).unwrap_or(u32::MAX))
     }
 
-    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+    async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         if !self.with_node(|node| node.is_proven(wanted)) {
             return Err(Failure::new(Code::NOT_PROVEN, "something else runs"));
         }
@@ -243,7 +243,7 @@ impl Changes for Kong {
         }
     }
 
-    async fn tend_servers(&self) {}
+    async fn maintain_servers(&self) {}
 
     /// A proof ends by itself after a moment.
     fn give_up_proof(&self) {}
@@ -290,7 +290,7 @@ impl Entities for Kong {
             .collect())
     }
 
-    fn declared_in(&self) -> Option<String> {
+    fn declarative_source(&self) -> Option<String> {
         None
     }
 
@@ -298,7 +298,11 @@ impl Entities for Kong {
         Ok(None)
     }
 
-    async fn may_detach(&self, _: &PluginName, _: &[Entity]) -> Result<Vec<LatePlane>, Failure> {
+    async fn check_can_detach(
+        &self,
+        _: &PluginName,
+        _: &[Entity],
+    ) -> Result<Vec<LatePlane>, Failure> {
         Ok(Vec::new())
     }
 
@@ -348,11 +352,11 @@ impl Entities for Kong {
         Ok(())
     }
 
-    async fn remember_planes(&self) -> Result<(), Failure> {
+    async fn record_data_planes(&self) -> Result<(), Failure> {
         Ok(())
     }
 
-    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+    async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure> {
         Ok(Vec::new())
     }
 }
@@ -360,7 +364,7 @@ impl Entities for Kong {
 /// The scenarios apply no plugin configurations.
 #[async_trait]
 impl Configurations for Kong {
-    async fn configuration(&self, _: &Needs) -> Result<KongSnapshot, Failure> {
+    async fn configuration(&self, _: &RequiredData) -> Result<KongSnapshot, Failure> {
         Err(no_configurations())
     }
 
@@ -379,7 +383,7 @@ impl Configurations for Kong {
         Err(no_configurations())
     }
 
-    async fn can_declare(&self, _: &Edit) -> Result<(), Failure> {
+    async fn check_can_declare(&self, _: &Edit) -> Result<(), Failure> {
         Err(no_configurations())
     }
 
@@ -393,7 +397,7 @@ impl Configurations for Kong {
 impl Traffic for Kong {
     async fn read_gauges(&self, _: Pace) {}
 
-    fn traffic(&self) -> Option<TrafficSample> {
+    fn sample_traffic(&self) -> Option<TrafficSample> {
         None
     }
 

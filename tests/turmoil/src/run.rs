@@ -125,7 +125,7 @@ fn create_run_dir() -> tempfile::TempDir {
 
 fn run_seed(seed: u64) -> Outcome {
     entropy::seed_thread(seed);
-    runtime::enter(clock);
+    runtime::enter_simulation(clock);
     let mut rng = SmallRng::seed_from_u64(seed);
     let root = create_run_dir();
     let mut nodes = BTreeMap::new();

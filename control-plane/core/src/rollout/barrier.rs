@@ -69,7 +69,7 @@ pub(crate) fn judge(
     let is_overdue =
         round.now.since(dispatched_at) > deadline_ms && round.fleet.is_grace_over(round.now);
     let will_be_excused = joined.is_ephemeral() && waiting.reason == Code::AGENT_UNREACHABLE;
-    if is_overdue && !step.kind.waits_for_ever() && !will_be_excused {
+    if is_overdue && !step.kind.must_succeed_everywhere() && !will_be_excused {
         return Judgement::Over(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
     Judgement::Open(waiting)
@@ -106,7 +106,7 @@ fn judge_answer(
     // A container that is starting or ending is no failure of the release. If it has gone, another one
     // takes its place.
     let may_be_leaving = joined.is_ephemeral() && !is_kong_running && step.kind.reloads();
-    if step.kind.waits_for_ever() || may_be_leaving {
+    if step.kind.must_succeed_everywhere() || may_be_leaving {
         return None;
     }
     answer.failure.clone().map(Verdict::Failed)
@@ -136,10 +136,15 @@ impl<'a> RequiredProof<'a> {
     pub fn of(round: &PlanningRound<'a>, step: &Step) -> Self {
         let state = round.state;
         let operation = round.operation;
-        let release = state.release_ref(operation.subject());
+        let release = state.release_ref(operation.subject_release());
         let before = state
             .plugin(&operation.group, &operation.plugin)
-            .and_then(|plugin| Some((state.release_ref(operation.before()?)?, &plugin.target)));
+            .and_then(|plugin| {
+                Some((
+                    state.release_ref(operation.former_release()?)?,
+                    &plugin.target,
+                ))
+            });
         Self {
             kind: step.kind,
             release,
@@ -176,14 +181,17 @@ impl<'a> RequiredProof<'a> {
 }
 
 fn is_staged(answer: &PluginStatus, release: &ReleaseRef) -> bool {
-    answer.staged.iter().any(|staged| staged.is(release))
+    answer
+        .staged
+        .iter()
+        .any(|staged| staged.is_same_as(release))
 }
 
 fn is_preflighted(answer: &PluginStatus, release: &ReleaseRef) -> bool {
     answer
         .preflighted
         .as_ref()
-        .is_some_and(|checked| checked.is(release))
+        .is_some_and(|checked| checked.is_same_as(release))
 }
 
 fn is_loaded(answer: &PluginStatus, release: &ReleaseRef) -> bool {
@@ -191,7 +199,7 @@ fn is_loaded(answer: &PluginStatus, release: &ReleaseRef) -> bool {
         && answer
             .loaded
             .as_ref()
-            .is_some_and(|loaded| loaded.is(release))
+            .is_some_and(|loaded| loaded.is_same_as(release))
 }
 
 fn is_unloaded(answer: &PluginStatus) -> bool {
@@ -242,7 +250,7 @@ fn explain_wait(
     // Files need no database, but an agent is slow while its Kong hangs.
     let needs_database = round
         .operation
-        .current()
+        .current_step()
         .is_some_and(|step| step.kind.reloads() || step.kind == StepKind::Preflight);
     let is_late = round.now.since(since) > round.operation.policy.node_deadline_ms.min(GRACE_MS);
     if (needs_database || is_late)
@@ -280,7 +288,7 @@ fn explain_wait(
         (None, Some(failure)) => (failure.code.clone(), failure.message.clone()),
         (None, None) => {
             let progress = match answer {
-                Some(answer) => format!("{node} {}", answer.word.predicate()),
+                Some(answer) => format!("{node} {}", answer.word.describe_activity()),
                 None => format!("{node} has not started on it yet"),
             };
             (Code::IN_PROGRESS, progress)
@@ -291,7 +299,7 @@ fn explain_wait(
 
 /// Nodes that failed in a step that must succeed, and that should try again now.
 pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
-    if !step.kind.waits_for_ever() {
+    if !step.kind.must_succeed_everywhere() {
         return Vec::new();
     }
     step.open_nodes()
@@ -335,7 +343,7 @@ pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> V
         return Vec::new();
     }
     operation
-        .touched(&[StepKind::Disable])
+        .dispatched_nodes(&[StepKind::Disable])
         .iter()
         .filter(|node| !operation.interventions.excused.contains_key(*node))
         // A node that has gone cannot be asked any more.

@@ -66,7 +66,7 @@ pub(crate) fn check_siblings_caught_up(
     step: &Step,
 ) -> Option<WaitingOn> {
     let operation = round.operation;
-    let is_shared = step.kind.in_waves() || step.kind == StepKind::Preflight;
+    let is_shared = step.kind.runs_in_waves() || step.kind == StepKind::Preflight;
     let is_about_to_begin = is_shared && step.nodes.values().all(|entry| entry.grant.is_none());
     if !is_about_to_begin || operation.phase != Phase::Progressing {
         return None;
@@ -94,13 +94,13 @@ struct Position {
 impl Position {
     /// Returns `None` once no wave is left.
     fn of(operation: &Operation) -> Option<Self> {
-        let current = operation.current()?;
+        let current = operation.current_step()?;
         let remaining_steps = &operation.steps[operation.cursor..];
-        if !remaining_steps.iter().any(|step| step.kind.in_waves()) {
+        if !remaining_steps.iter().any(|step| step.kind.runs_in_waves()) {
             return None;
         }
         Some(Self {
-            wave: if current.kind.in_waves() {
+            wave: if current.kind.runs_in_waves() {
                 current.wave
             } else {
                 0
@@ -117,7 +117,7 @@ fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bo
         return false;
     };
     let is_detaching = operation
-        .current()
+        .current_step()
         .is_some_and(|step| step.kind == StepKind::Detach);
     let mut other_appliers = round
         .state

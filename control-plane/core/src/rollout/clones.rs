@@ -53,6 +53,6 @@ pub(super) fn check_operation(round: &PlanningRound<'_>) -> Option<WaitingOn> {
         .fleet
         .clones
         .keys()
-        .filter(|node| operation.is_in_any_step(node) && !operation.unserved().contains(*node))
+        .filter(|node| operation.is_in_any_step(node) && !operation.missed_nodes().contains(*node))
         .find_map(|node| check_node(round, node))
 }

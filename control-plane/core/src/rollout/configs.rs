@@ -21,7 +21,7 @@ use super::fleet::{Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
-use crate::state::configs::{Configs, suspended};
+use crate::state::configs::{Configs, suspended_plugins};
 use crate::state::model::{ClusterState, Node};
 
 /// Plans the next commands for each group whose configurations need some.
@@ -95,9 +95,9 @@ fn plan_writing(
         }
     });
     let candidates = state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .filter(|(_, node)| node.hold.is_none());
-    let is_able = |node: &NodeId| state.stays(node) && fleet.configures(node, now);
+    let is_able = |node: &NodeId| state.is_staying(node) && fleet.can_write_configs(node, now);
 
     match applier::choose(fleet, now, current, candidates, is_able) {
         Choice::Keep => plan_conclusion(state, fleet, now, group, configs),
@@ -125,7 +125,7 @@ fn plan_conclusion(
     if configs.newest()?.applied.is_some() {
         return None;
     }
-    let except = suspended(state, state.groups.get(group)?);
+    let except = suspended_plugins(state, state.groups.get(group)?);
     let mut reports = Vec::new();
     for node in writers(state, group, configs) {
         let report = report_of(state, fleet, configs, node)?;
@@ -158,14 +158,13 @@ pub(super) fn writers<'a>(
 ) -> impl Iterator<Item = &'a NodeId> {
     let applier = configs.applier.as_ref().map(|(node, _)| node);
     state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .map(|(node, _)| node)
         .filter(move |node| configs.in_files || Some(*node) == applier)
 }
 
 /// The applier's report, if it answers the present grant.
-// RENAME: applier_report
-pub fn report<'a>(
+pub fn applier_report<'a>(
     state: &ClusterState,
     fleet: &'a Fleet,
     configs: &Configs,
@@ -201,7 +200,7 @@ pub fn is_comparing(
         return false;
     }
     let mut active_writers = writers(state, group, configs)
-        .filter(|node| fleet.configures(node, now) && !state.is_held(node));
+        .filter(|node| fleet.can_write_configs(node, now) && !state.is_held(node));
     active_writers.any(|node| {
         report_of(state, fleet, configs, node).is_none_or(|report| match &report.waiting {
             // An agent that has just started gets its lease with the first heartbeat.
@@ -212,8 +211,7 @@ pub fn is_comparing(
 }
 
 /// Why the newest revision is not in Kong yet, or why its watch goes on.
-// RENAME: explain_wait
-pub fn waiting(
+pub fn explain_wait(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
@@ -242,7 +240,7 @@ pub fn waiting(
     }
     if configs.in_files
         && let Some((node, _)) = state
-            .staying_in(group)
+            .staying_nodes_of(group)
             .find(|(_, node)| node.hold.is_some())
     {
         let message = format!("node {node} is held; to continue: kctl node unhold {node}");
@@ -252,11 +250,11 @@ pub fn waiting(
     let Some((node, _)) = configs
         .applier
         .as_ref()
-        .filter(|(node, _)| fleet.configures(node, now))
+        .filter(|(node, _)| fleet.can_write_configs(node, now))
     else {
         if state
-            .staying_in(group)
-            .any(|(node, _)| fleet.configures(node, now))
+            .staying_nodes_of(group)
+            .any(|(node, _)| fleet.can_write_configs(node, now))
         {
             let message = "a node is about to write the configurations".to_owned();
             return Some(waiting(None, Code::IN_PROGRESS, message));

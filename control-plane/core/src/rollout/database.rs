@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
@@ -88,7 +88,7 @@ pub(super) fn merge_waits(waits: &mut Vec<WaitingOn>) {
         .collect();
     if nodes.len() > 1 {
         first.node = None;
-        first.message = format!("{}: {}", names(&Vec::from_iter(nodes)), first.message);
+        first.message = format!("{}: {}", join_names(&Vec::from_iter(nodes)), first.message);
     }
     waits.insert(0, first);
 }

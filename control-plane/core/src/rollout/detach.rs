@@ -99,7 +99,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
     if let Some(obstacle) = &task.waiting {
-        let in_files = round.state.configures_files(&operation.group);
+        let in_files = round.state.has_configs_in_files(&operation.group);
         // kctl deletes its own entries from the file, but not while the node is held.
         if obstacle.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
             let message =
@@ -152,12 +152,14 @@ fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -
     let plugin = round.operation.plugin.as_str();
     round
         .state
-        .staying_in(&round.operation.group)
+        .staying_nodes_of(&round.operation.group)
         .filter(|(node, record)| record.facts.datastore.is_empty() && *node != applier)
         .map(|(node, _)| node)
         .filter(|node| {
             let kong = round.current_report(node).map(|report| &report.status.kong);
-            kong.is_some_and(|kong| kong.home().is_declarative() && kong.in_use.contains(plugin))
+            kong.is_some_and(|kong| {
+                kong.config_home().is_declarative() && kong.in_use.contains(plugin)
+            })
         })
         .collect()
 }
@@ -322,7 +324,7 @@ pub(crate) fn applier_report<'a>(
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
 fn is_reachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
-    round.state.nodes.contains_key(node) && round.fleet.can_apply(node, round.now)
+    round.state.nodes.contains_key(node) && round.fleet.can_use_admin_api(node, round.now)
 }
 
 /// Whether the node can do the operation's entity work. Entities can be re-created only on a node that has the plugin

@@ -1,11 +1,11 @@
 //! Makes the leader's decisions about *ephemeral* nodes, such as pods, which come and go without a
 //! person's approval. [`crate::state::ephemeral`] applies the decisions.
 //!
-//! - [`arrival`] decides whether a connecting agent may take its node's name.
+//! - [`decide_arrival`] decides whether a connecting agent may take its node's name.
 //! - `plan_expiry` excuses a silent node from operations, and later forgets it.
 //! - `find_failure` and `check_nodes_remain` stop or delay an operation whose nodes have gone.
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -46,16 +46,14 @@ pub struct Newcomer<'a> {
     pub node: &'a NodeId,
     pub agent: EphemeralAgent,
     pub kong: &'a KongFacts,
-    /// Why the agent is not the registered one, if so; see [`super::fleet::stranger`].
-    // RENAME: mismatch
-    pub stranger: Option<RejectReason>,
+    /// Why the agent is not the registered one, if so; see [`super::fleet::find_reject_reason`].
+    pub mismatch: Option<RejectReason>,
     /// The node has a stream.
     pub connected: bool,
 }
 
 /// Decides what happens to the agent of an ephemeral node that connects.
-// RENAME: decide_arrival
-pub fn arrival(
+pub fn decide_arrival(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
@@ -65,7 +63,7 @@ pub fn arrival(
         node,
         agent,
         kong,
-        stranger,
+        mismatch: stranger,
         connected,
     } = newcomer;
     let known = state.nodes.get(node);
@@ -93,7 +91,7 @@ pub fn arrival(
         _ => {}
     }
 
-    let facts = NodeFacts::reported(known, kong);
+    let facts = NodeFacts::from_report(known, kong);
     let change = EphemeralChange::Arrive {
         agent,
         facts,
@@ -138,7 +136,7 @@ fn plan_node_expiry(
 ) -> Option<Command> {
     let ephemeral = record.ephemeral.as_ref()?;
     // The report may be that of a former node of this name.
-    let silent_ms = now.since(fleet.seen(node).max(record.joined_at));
+    let silent_ms = now.since(fleet.last_seen(node).max(record.joined_at));
     if fleet.liveness(node, now) != Liveness::Lost || silent_ms < super::fleet::LOST_MS {
         return None;
     }
@@ -175,7 +173,7 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
         let version = &operation.version;
         let message = format!(
             "{} vanished after they were told to load {plugin} {version}",
-            names(&vanished)
+            join_names(&vanished)
         );
         return Some(Failure::new(Code::KONG_DOWN, message));
     }
@@ -186,7 +184,7 @@ pub(super) fn find_failure(round: &PlanningRound<'_>) -> Option<Failure> {
     // The remaining nodes are in no wave any more. Waiting could last for ever, because no new node has
     // to start while they run.
     if state
-        .staying_in(&operation.group)
+        .staying_nodes_of(&operation.group)
         .any(|(node, _)| operation.target.includes(node))
     {
         return Some(Failure::new(

@@ -16,7 +16,7 @@ use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
-use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus, Shipped};
+use kctl_shared::spec::{Grant, KongLibraries, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
 
 use super::failed_starts::FailedStarts;
@@ -92,8 +92,7 @@ impl RejectReason {
 /// - `generation`: the generation that the agent follows
 /// - `known_generation`: the newest generation that this leader knows the node followed
 /// - `connected`: the node already has a stream
-// RENAME: find_reject_reason
-pub fn stranger(
+pub fn find_reject_reason(
     state: &ClusterState,
     node: &NodeId,
     nonce: &str,
@@ -133,8 +132,7 @@ impl RejectedAgent {
     ///
     /// # Errors
     /// `NODE_ID_IN_USE` while the installation that the node is registered with is connected.
-    // RENAME: into_approval
-    pub fn admission(
+    pub fn into_approval(
         self,
         state: &ClusterState,
         node: NodeId,
@@ -182,8 +180,7 @@ pub struct AgentReport {
     /// Since when the entity task's scans have been empty.
     pub empty_since: Option<Timestamp>,
     /// Since when its Kong has not been running, or not been ready although it had its database.
-    // RENAME: unhealthy_since
-    pub troubled_since: Option<Timestamp>,
+    pub unhealthy_since: Option<Timestamp>,
     /// When its Kong last lost its database, or got it back.
     pub database_changed_at: Timestamp,
     /// When the timeline in the status arrived. That is its end on this member's clock.
@@ -191,7 +188,7 @@ pub struct AgentReport {
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
     /// Shared: all nodes with one version of Kong have the same.
-    pub shipped: Option<Arc<Shipped>>,
+    pub shipped: Option<Arc<KongLibraries>>,
     /// The version that its Kong reported last, while the status has none.
     pub former_kong_version: Option<Box<str>>,
 }
@@ -235,9 +232,9 @@ impl AgentReport {
             self.database_changed_at = now;
         }
         if has_database && !status.kong.is_healthy() {
-            self.troubled_since.get_or_insert(now);
+            self.unhealthy_since.get_or_insert(now);
         } else {
-            self.troubled_since = None;
+            self.unhealthy_since = None;
         }
         self.former_kong_version = if status.kong.version.is_empty() {
             Some(self.kong_version().into())
@@ -376,12 +373,11 @@ impl Fleet {
     }
 
     /// Last sign of life, or the leader's start when there was none.
-    // RENAME: last_seen
-    pub fn seen(&self, node: &NodeId) -> Timestamp {
+    pub fn last_seen(&self, node: &NodeId) -> Timestamp {
         self.last_seen_of(self.reports.get(node))
     }
 
-    /// Like [`Fleet::seen`], for the node that sent this report.
+    /// Like [`Fleet::last_seen`], for the node that sent this report.
     pub fn last_seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
         report.map_or(self.leader_since, |report| report.last_seen)
     }
@@ -410,14 +406,13 @@ impl Fleet {
     }
 
     /// Whether the node can compare and write plugin configurations now. Agents of older versions cannot.
-    // RENAME: can_write_configs
-    pub fn configures(&self, node: &NodeId, now: Timestamp) -> bool {
-        self.can_apply(node, now) && self.status(node).is_some_and(|status| status.configures)
+    pub fn can_write_configs(&self, node: &NodeId, now: Timestamp) -> bool {
+        self.can_use_admin_api(node, now)
+            && self.status(node).is_some_and(|status| status.configures)
     }
 
     /// Whether the node can work on Kong's Admin API now.
-    // RENAME: can_use_admin_api
-    pub fn can_apply(&self, node: &NodeId, now: Timestamp) -> bool {
+    pub fn can_use_admin_api(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
             && !self.is_cloned(node, now)
             && self.status(node).is_some_and(|status| {

@@ -28,7 +28,7 @@ pub(crate) enum WaveGate {
 pub(crate) fn evaluate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
-    if !step.kind.in_waves() || operation.interventions.promoted == Some(cursor) {
+    if !step.kind.runs_in_waves() || operation.interventions.promoted == Some(cursor) {
         return WaveGate::Open;
     }
 
@@ -98,7 +98,7 @@ fn assess_wave(round: &PlanningRound<'_>, wave: &Step) -> WaveHealth {
     let proof = barrier::RequiredProof::of(round, wave);
     for (node, entry) in wave
         .verified_nodes()
-        .filter(|(node, _)| round.state.stays(node))
+        .filter(|(node, _)| round.state.is_staying(node))
     {
         // Each check relies on the one before it.
         let problem = find_agent_problem(round, node)
@@ -126,7 +126,7 @@ fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Proble
     if fleet.liveness(node, now) == Liveness::Live {
         return None;
     }
-    let last_seen = fleet.seen(node);
+    let last_seen = fleet.last_seen(node);
     let silent_ms = now.since(last_seen);
     Some(Problem {
         code: Code::AGENT_UNREACHABLE,
@@ -141,7 +141,7 @@ fn find_agent_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Proble
 
 fn find_kong_problem(round: &PlanningRound<'_>, node: &NodeId) -> Option<Problem> {
     let report = round.fleet.reports.get(node)?;
-    let since = report.troubled_since?;
+    let since = report.unhealthy_since?;
     let (code, message) = if report.status.kong.state == KongState::Running {
         (
             Code::NOT_READY,
@@ -211,7 +211,7 @@ pub(crate) fn describe_pause(operation: &Operation, hold: &OperationPause) -> Wa
     let id = &operation.id;
     let have_nodes_gone = operation.churn.is_some()
         && operation
-            .current()
+            .current_step()
             .is_some_and(|wave| !wave.has_verified_nodes());
     let (reason, message) = match &hold.cause {
         PauseCause::Wave(wave) => {

@@ -99,7 +99,7 @@ fn plan_forgetting_node(
 ) -> Option<Command> {
     let leaving = record.leaving.as_ref()?;
     let report = current_report(Some(record), fleet.reports.get(node))?;
-    let grant = record.leaves_under()?;
+    let grant = record.leaving_grant()?;
     let status = &report.status;
     let proof = if leaving.keeps_plugins {
         prove_plugins_handed_over(grant, status)?

@@ -51,7 +51,7 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
 /// Whether the operation may downgrade or roll back a node. An upgrade that has changed no node yet does
 /// not count: it may need these migrations finished before its own can run.
 fn can_bring_older_release(operation: &Operation) -> bool {
-    operation.allow_downgrade || !operation.touched(&[StepKind::Enable]).is_empty()
+    operation.allow_downgrade || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
 }
 
 fn is_on_same_database(node: &Node, other: &Node) -> bool {

@@ -84,8 +84,9 @@ pub fn remove(
 
 /// Steps that roll an install back: first the plugin that runs, then the files.
 pub fn rollback(operation: &Operation) -> Vec<Step> {
-    let enabled = operation.touched(&[StepKind::Enable]);
-    let staged = operation.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
+    let enabled = operation.dispatched_nodes(&[StepKind::Enable]);
+    let staged =
+        operation.dispatched_nodes(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
     let mut steps = Vec::new();
     if !enabled.is_empty() {
         steps.push(Step::new(StepKind::Restore, 0, enabled));
@@ -170,7 +171,11 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
 pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     let mut nodes: BTreeSet<_> = operation.nodes();
     if operation.target == Target::AllNodes {
-        nodes.extend(state.staying_in(&operation.group).map(|(id, _)| id.clone()));
+        nodes.extend(
+            state
+                .staying_nodes_of(&operation.group)
+                .map(|(id, _)| id.clone()),
+        );
     }
     let nodes: Vec<_> = nodes.into_iter().collect();
     let waves = operation.policy.waves.clone();

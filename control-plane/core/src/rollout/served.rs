@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, is_about_file};
+use kctl_shared::configs::{ConfigReport, is_declarative_file_error};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
@@ -157,7 +157,7 @@ fn find_obstacle(
         operation,
         ..
     } = *round;
-    if !fleet.configures(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
+    if !fleet.can_write_configs(node, now) && fleet.liveness(node, now) != Liveness::Unknown {
         // A database has the entities without this node, and an ephemeral node may have gone.
         let is_needed = group.configs.in_files && !state.is_ephemeral(node);
         let message = format!(
@@ -177,7 +177,7 @@ fn find_obstacle(
             data_planes::find_lagging(state, fleet, now, slice::from_ref(late), WaitUntil::Stopped)
             && let Some(plane_node) = plane.node
             && operation.nodes().contains(plane_node)
-            && !operation.unserved().contains(plane_node)
+            && !operation.missed_nodes().contains(plane_node)
         {
             return Some(Failure::new(data_planes::BEHIND, plane.message));
         }
@@ -201,7 +201,7 @@ fn is_worth_waiting_for(round: &PlanningRound<'_>, obstacle: &Failure) -> bool {
         operation.policy.node_deadline_ms
     };
     let since = operation.last_progress_at().max(round.fleet.leader_since);
-    !is_about_file(&obstacle.code) && round.now.since(since) < deadline_ms
+    !is_declarative_file_error(&obstacle.code) && round.now.since(since) < deadline_ms
 }
 
 /// The configurations of the operation's plugin that Kong has rejected.

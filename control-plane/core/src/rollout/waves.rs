@@ -102,8 +102,7 @@ pub fn split<T: Clone>(nodes: &[T], waves: &[String]) -> Result<Vec<Vec<T>>, Fau
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
-// RENAME: prepend_canary
-pub fn after_canary(
+pub fn prepend_canary(
     canary: String,
     mut waves: Vec<String>,
     total: usize,

@@ -9,7 +9,7 @@
 //!
 //! Encrypting a running cluster takes two entries. `Secure` creates the authority, and all machines get certificates
 //! while plain connections still work. `Require` ends that. Addresses in files and in the consensus configuration keep
-//! `http://`; `Keys::always` makes them mean TLS.
+//! `http://`; `Keys::always_encrypts` makes them mean TLS.
 
 mod change;
 mod holders;
@@ -77,8 +77,7 @@ impl Access {
     }
 
     /// PEM: the authorities whose certificates are accepted.
-    // RENAME: trusted_authorities
-    pub fn trusted(&self) -> String {
+    pub fn trusted_authorities(&self) -> String {
         self.authorities
             .iter()
             .map(|authority| authority.certificate.as_str())
@@ -91,8 +90,7 @@ impl TokenRecord {
     ///
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
-    // RENAME: ensure_admits_to
-    pub fn admits_to(&self, group: &GroupName) -> Result<(), Fault> {
+    pub fn ensure_admits_to(&self, group: &GroupName) -> Result<(), Fault> {
         let uses = self.use_limit_for(group)?;
         if self.keys.len() < uses as usize {
             Ok(())

@@ -108,7 +108,7 @@ impl Audit {
             previous: self.head,
             hash: GENESIS,
         };
-        record.hash = record.computed();
+        record.hash = record.compute_hash();
         self.head = record.hash;
         self.recent.push_back(Arc::new(record));
         if self.recent.len() > KEPT {
@@ -214,7 +214,7 @@ fn is_churn(state: &ClusterState, command: &Command) -> bool {
         }),
         // Every new node writes a file of its own.
         Command::RecordHealed { group, node, .. } => {
-            state.is_ephemeral(node) && state.configures_files(group)
+            state.is_ephemeral(node) && state.has_configs_in_files(group)
         }
         Command::ChangeAccess { change, .. } => {
             matches!(**change, AccessChange::RedeemEphemeral { .. })

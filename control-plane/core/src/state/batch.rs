@@ -43,7 +43,7 @@ pub(super) fn start(
         .filter(|operation| state.requests.contains_key(&operation.request_id))
         .count();
     if known_requests > 0 && known_requests < operations.len() {
-        return Err(reused(&batch.unwrap_or_default()));
+        return Err(batch_id_reused(&batch.unwrap_or_default()));
     }
 
     // Work on a copy, so that one rejected operation leaves no trace of the others.
@@ -62,7 +62,7 @@ pub(super) fn start(
         }
     }
 
-    all_or_none(&rejections)?;
+    combine_rejections(&rejections)?;
     *state = next_state;
     Ok(events)
 }
@@ -92,8 +92,10 @@ fn nodes_by_wave(operation: &Operation) -> Vec<Vec<&NodeId>> {
 }
 
 /// The operations of a batch, running or ended; empty if there is no such batch.
-// RENAME: operations_of
-pub fn members<'a>(state: &'a ClusterState, batch: &str) -> impl Iterator<Item = &'a Operation> {
+pub fn operations_of<'a>(
+    state: &'a ClusterState,
+    batch: &str,
+) -> impl Iterator<Item = &'a Operation> {
     state
         .operations
         .values()
@@ -109,7 +111,7 @@ pub fn siblings<'a>(
     let all = operation
         .batch
         .iter()
-        .flat_map(|batch| members(state, batch));
+        .flat_map(|batch| operations_of(state, batch));
     all.filter(|other| other.id != operation.id)
 }
 
@@ -136,8 +138,9 @@ pub fn sibling_past_return<'a>(
 
 /// Whether the operation can no longer roll back: it has begun to delete files, or is done.
 pub fn is_irreversible(operation: &Operation) -> bool {
-    let are_steps_over = operation.phase == Phase::Progressing && operation.current().is_none();
-    are_steps_over || operation.phase == Phase::Succeeded || operation.is_past_return()
+    let are_steps_over =
+        operation.phase == Phase::Progressing && operation.current_step().is_none();
+    are_steps_over || operation.phase == Phase::Succeeded || operation.is_past_point_of_no_return()
 }
 
 /// Another operation of the batch that is not ready yet, if this one is about to end the last step of an install.
@@ -158,7 +161,7 @@ fn is_at_last_step(operation: &Operation) -> bool {
 
 /// Whether the operation has passed its last barrier, or its nodes' verdicts would let it.
 fn is_ready_to_end(operation: &Operation) -> bool {
-    let Some(step) = operation.current() else {
+    let Some(step) = operation.current_step() else {
         return true;
     };
     is_at_last_step(operation)
@@ -214,8 +217,7 @@ pub(super) fn check_may_roll_back(
 }
 
 /// The rejection of a request id whose first use began other operations.
-// RENAME: batch_id_reused
-pub fn reused(batch: &str) -> Rejection {
+pub fn batch_id_reused(batch: &str) -> Rejection {
     Rejection::new(
         Code::REQUEST_ID_REUSED,
         format!("request id {batch} was used for other plugins"),
@@ -228,8 +230,7 @@ pub fn reused(batch: &str) -> Rejection {
 ///
 /// # Errors
 /// When any operation was rejected.
-// RENAME: combine_rejections
-pub fn all_or_none(rejections: &[(PluginName, Fault)]) -> Result<(), Fault> {
+pub fn combine_rejections(rejections: &[(PluginName, Fault)]) -> Result<(), Fault> {
     let Some((_, first)) = rejections.first() else {
         return Ok(());
     };

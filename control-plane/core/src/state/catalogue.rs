@@ -18,8 +18,7 @@ use super::model::{ClusterState, MAX_RELEASES, Release};
 ///
 /// # Errors
 /// `VERSION_CONFLICT`.
-// RENAME: ensure_same_content
-pub fn same_content(
+pub fn ensure_same_content(
     state: &ClusterState,
     plugin: &PluginName,
     version: &str,
@@ -125,8 +124,7 @@ pub fn ensure_no_conflict(
 ///
 /// # Errors
 /// As [`signature::check`].
-// RENAME: ensure_signed
-pub fn is_signed(
+pub fn ensure_signed(
     state: &ClusterState,
     group: &GroupName,
     plugin: &PluginName,
@@ -154,7 +152,7 @@ pub(super) fn register_release(
     at: LogStamp,
     release: Release,
 ) -> Result<Vec<Event>, Rejection> {
-    same_content(state, &release.plugin, &release.version, &release.digest)?;
+    ensure_same_content(state, &release.plugin, &release.version, &release.digest)?;
     if state.releases.len() >= MAX_RELEASES && !state.releases.contains_key(&release.digest) {
         return Err(Rejection::new(
             Code::TOO_MANY_RELEASES,
@@ -183,7 +181,8 @@ pub(super) fn register_release(
     });
     if !signatures.is_subset(&known.signatures) {
         known.signatures.extend(signatures);
-        while !keeps_known_signatures && known.signatures.len() > signature::MOST {
+        while !keeps_known_signatures && known.signatures.len() > signature::MAX_KEYS_OR_SIGNATURES
+        {
             known.signatures.pop_first();
         }
         // They are part of the specs of nodes that have the release.
@@ -202,7 +201,7 @@ fn has_room_for_signature(state: &ClusterState, release: &Release, new_signature
     else {
         return true;
     };
-    if known.len() < signature::MOST {
+    if known.len() < signature::MAX_KEYS_OR_SIGNATURES {
         return true;
     }
     let mut accepted_keys = state.groups.values().flat_map(|group| &group.signers);

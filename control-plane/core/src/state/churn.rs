@@ -55,7 +55,7 @@ pub(super) fn record_departure(
 /// was not stopped on purpose.
 fn is_departure_suspicious(operation: &Operation, node: &NodeId, cause: Departure) -> bool {
     let wave = operation
-        .current()
+        .current_step()
         .filter(|step| step.kind == StepKind::Enable);
     let Some(entry) = wave.and_then(|wave| wave.nodes.get(node)) else {
         return false;
@@ -141,7 +141,7 @@ fn has_empty_step(operation: &Operation) -> bool {
     if operation.churn.is_none() {
         return false;
     }
-    let Some(step) = operation.current() else {
+    let Some(step) = operation.current_step() else {
         return false;
     };
     matches!(
@@ -157,7 +157,7 @@ fn has_empty_step(operation: &Operation) -> bool {
 pub(crate) fn has_run_out_of_nodes(state: &ClusterState, operation: &Operation) -> bool {
     has_empty_step(operation)
         && !state
-            .staying_in(&operation.group)
+            .staying_nodes_of(&operation.group)
             .any(|(node, record)| is_verified(operation, StepKind::Enable, node, record))
 }
 

@@ -23,7 +23,7 @@ use super::model::ClusterState;
 use super::rejections::{outdated, unknown_group};
 pub use super::stored::configs::{ConfigRevision, Configs, RevisionWatch, WatchOutcome};
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
-pub use operations::{is_outdated, is_suspended, suspended};
+pub use operations::{is_outdated, is_suspended, suspended_plugins};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
 const KEPT_REVISIONS: usize = 20;
@@ -139,7 +139,7 @@ pub(super) fn conclude(
     let record = state.groups.get(group).ok_or_else(superseded)?;
     let is_current =
         record.configs.is_current_grant(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
-    if !is_current || suspended(state, record) != *except {
+    if !is_current || suspended_plugins(state, record) != *except {
         return Err(superseded());
     }
 

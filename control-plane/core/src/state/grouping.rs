@@ -70,7 +70,7 @@ fn check_node_count(state: &ClusterState, group: &GroupName) -> Result<(), Fault
     else {
         return Ok(());
     };
-    let actual = state.staying_in(group).count();
+    let actual = state.staying_nodes_of(group).count();
     if actual == expected as usize {
         return Ok(());
     }

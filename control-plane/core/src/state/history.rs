@@ -76,8 +76,10 @@ fn forget_oldest_histories(group: &mut Group) {
 }
 
 /// The newest revision, if it is a removal that deleted entities.
-// RENAME: last_removal_with_entities
-pub fn taken_away<'a>(group: &'a Group, plugin: &PluginName) -> Option<&'a Revision> {
+pub fn last_removal_with_entities<'a>(
+    group: &'a Group,
+    plugin: &PluginName,
+) -> Option<&'a Revision> {
     group
         .history
         .get(plugin)?

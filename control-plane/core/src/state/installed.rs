@@ -42,8 +42,7 @@ impl Revision {
 
 impl Operation {
     /// What the operation installs or removes.
-    // RENAME: subject_release
-    pub fn subject(&self) -> InstalledRelease<'_> {
+    pub fn subject_release(&self) -> InstalledRelease<'_> {
         InstalledRelease {
             release: self.release,
             method: &self.method,
@@ -52,10 +51,9 @@ impl Operation {
     }
 
     /// What nodes had before the operation.
-    // RENAME: former_release
-    pub fn before(&self) -> Option<InstalledRelease<'_>> {
+    pub fn former_release(&self) -> Option<InstalledRelease<'_>> {
         match self.kind {
-            OperationKind::Remove => Some(self.subject()),
+            OperationKind::Remove => Some(self.subject_release()),
             OperationKind::Install | OperationKind::Upgrade => {
                 self.previous.map(|release| InstalledRelease {
                     release,

@@ -8,15 +8,19 @@ use crate::desired::node_spec;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Short name of the invariant.
-    // RENAME: invariant
-    pub law: &'static str,
+    pub invariant: &'static str,
     pub detail: String,
 }
 
 /// All invariants that `state` violates.
 pub fn check(state: &ClusterState) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut fail = |law, detail: String| violations.push(Violation { law, detail });
+    let mut fail = |law, detail: String| {
+        violations.push(Violation {
+            invariant: law,
+            detail,
+        })
+    };
     check_plugins(state, &mut fail);
 
     for operation in state.live_operations() {
@@ -98,7 +102,7 @@ fn check_leaving_nodes(
     fail: &mut impl FnMut(&'static str, String),
 ) {
     let mut open_nodes = operation.open_steps().flat_map(|step| step.open_nodes());
-    if let Some((node, _)) = open_nodes.find(|(node, _)| !state.stays(node)) {
+    if let Some((node, _)) = open_nodes.find(|(node, _)| !state.is_staying(node)) {
         fail(
             "nobody-waits-for-those-who-leave",
             format!("{} {node}", operation.id),
@@ -153,13 +157,13 @@ fn check_specs(
         .iter()
         .any(|step| step.kind == StepKind::Detach && step.phase == StepPhase::Done);
     let is_attaching = operation
-        .current()
+        .current_step()
         .is_some_and(|step| step.kind == StepKind::Attach);
     if !is_attaching && (operation.kind != OperationKind::Remove || is_detached) {
         return;
     }
     let excused = &operation.interventions.excused;
-    for (node, _) in state.staying_in(&operation.group) {
+    for (node, _) in state.staying_nodes_of(&operation.group) {
         if !operation.target.includes(node) || (is_attaching && excused.contains_key(node)) {
             continue;
         }

@@ -78,7 +78,7 @@ pub(crate) fn scan_task(
         .find(|(plugin, _)| !group.plugins.contains_key(*plugin))?;
     let admin_nodes = || {
         state
-            .staying_in(name)
+            .staying_nodes_of(name)
             .filter(|(_, record)| record.facts.has_admin_api)
             .map(|(id, _)| id)
     };

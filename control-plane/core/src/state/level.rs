@@ -17,8 +17,7 @@ use super::rejections::outdated;
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
-    // RENAME: at_supported_level
-    pub fn current() -> Self {
+    pub fn at_supported_level() -> Self {
         Self {
             feature_level: Level::SUPPORTED,
             ..Self::default()

@@ -79,7 +79,7 @@ fn fit_to_present_nodes(state: &ClusterState, operation: &mut Operation) {
     interning::intern_steps(&state.nodes, &mut operation.steps);
     interning::intern_target(&state.nodes, &mut operation.target);
     let group = operation.group.clone();
-    for (node, _) in state.staying_in(&group) {
+    for (node, _) in state.staying_nodes_of(&group) {
         step_nodes::add_joining_node(operation, &state.nodes, node);
     }
 }
@@ -187,7 +187,7 @@ fn validate_releases(
     }
     if operation.kind != OperationKind::Remove {
         catalogue::ensure_no_conflict(state, group, &operation.release, companions)?;
-        catalogue::is_signed(state, group, plugin, &operation.release, "")?;
+        catalogue::ensure_signed(state, group, plugin, &operation.release, "")?;
         ensure_version_allowed(state, operation)?;
     }
     Ok(())
@@ -227,7 +227,7 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     let Some(new) = version_of(&operation.release) else {
         return Ok(());
     };
-    pin::not_pinned(state, group, plugin, new)?;
+    pin::ensure_not_pinned(state, group, plugin, new)?;
     let Some(old) = operation.previous.as_ref().and_then(version_of) else {
         return Ok(());
     };
@@ -253,12 +253,12 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
     };
     let is_last_step = attach_index + 1 == operation.steps.len();
     let covers_group = state
-        .staying_in(&operation.group)
+        .staying_nodes_of(&operation.group)
         .all(|(node, _)| operation.target.includes(node));
     let matches_removal = state
         .groups
         .get(&operation.group)
-        .and_then(|group| history::taken_away(group, &operation.plugin))
+        .and_then(|group| history::last_removal_with_entities(group, &operation.plugin))
         .is_some_and(|removal| {
             removal.entities == operation.entities && removal.saved == operation.saved
         });
@@ -336,7 +336,7 @@ fn record_result(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
     };
     let leaving = state
         .nodes_of(&operation.group)
-        .filter(|(_, record)| !record.stays());
+        .filter(|(_, record)| !record.is_staying());
     let leaving: Vec<_> = leaving.map(|(id, _)| id.clone()).collect();
     let Some(group) = state.groups.get_mut(&operation.group) else {
         return;

@@ -31,13 +31,12 @@ pub use super::stored::maintenance::{GroupChange, NodeChange};
 pub const MAX_WINDOWS: usize = 50;
 
 /// The rejection `NODE_NOT_FOUND`.
-// RENAME: unknown_node
-pub fn unknown(node: &NodeId) -> Rejection {
+pub fn unknown_node(node: &NodeId) -> Rejection {
     Rejection::new(Code::NODE_NOT_FOUND, format!("there is no node {node}")).hint("kctl node list")
 }
 
 fn node_mut<'a>(state: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Node, Rejection> {
-    state.nodes.get_mut(node).ok_or_else(|| unknown(node))
+    state.nodes.get_mut(node).ok_or_else(|| unknown_node(node))
 }
 
 /// Whether the node already is as `change` wants it.
@@ -128,7 +127,7 @@ pub(super) fn change_node(
         NodeChange::Forget { answer, .. } => {
             let record = state.nodes.get(&node);
             let expected_answer = record
-                .and_then(|record| Some((record.boot, record.leaves_under()?)))
+                .and_then(|record| Some((record.boot, record.leaving_grant()?)))
                 .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
             // After a later start it is unknown whether the agent still has the disk that was empty.
             if answer.is_some_and(|answer| answer != expected_answer) {
@@ -160,7 +159,11 @@ fn decommission(
     attested: bool,
     reason: String,
 ) -> Result<(), Rejection> {
-    let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
+    let group = &state
+        .nodes
+        .get(node)
+        .ok_or_else(|| unknown_node(node))?
+        .group;
     if let Some(operation) = state
         .live_operations()
         .find(|operation| operation.group == *group && is_indispensable(state, operation, node))
@@ -188,14 +191,14 @@ fn decommission(
 /// Whether the operation needs a node, and would have none left without this one.
 fn is_indispensable(state: &ClusterState, operation: &Operation, node: &NodeId) -> bool {
     // An operation that rolls back or deletes files may end without nodes, and could not be aborted either.
-    if operation.phase == Phase::RollingBack || operation.is_past_return() {
+    if operation.phase == Phase::RollingBack || operation.is_past_point_of_no_return() {
         return false;
     }
     let nodes = operation.nodes();
     nodes.contains(node)
         && !nodes
             .iter()
-            .any(|other| other != node && state.stays(other))
+            .any(|other| other != node && state.is_staying(other))
 }
 
 /// What happens to the plugins of a node that leaves.
@@ -231,7 +234,11 @@ fn ensure_no_operation(
     node: &NodeId,
     is_in_the_way: impl Fn(&Operation) -> bool,
 ) -> Result<(), Rejection> {
-    let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
+    let group = &state
+        .nodes
+        .get(node)
+        .ok_or_else(|| unknown_node(node))?
+        .group;
     let Some(operation) = state
         .live_operations()
         .find(|operation| operation.group == *group && is_in_the_way(operation))
@@ -272,7 +279,7 @@ pub(super) fn remove_from_open_steps(
     should_remove: impl Fn(&NodeStep) -> bool,
 ) {
     let was_in_current_step = operation
-        .current()
+        .current_step()
         .is_some_and(|step| step.nodes.contains_key(node));
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         if step
@@ -294,7 +301,7 @@ pub(super) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &Opera
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
             step.nodes
-                .retain(|node, _| state.nodes.get(node).is_some_and(Node::stays));
+                .retain(|node, _| state.nodes.get(node).is_some_and(Node::is_staying));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Adds and removes members of the control plane, and tracks how far Raft has carried that out.
 //!
 //! A decision is a command. The leader then changes the consensus configuration, whose entries come back here through
-//! [`configured`]. A used id is never accepted again: a member that returned under its old id with an empty store could
+//! [`record_configuration`]. A used id is never accepted again: a member that returned under its old id with an empty store could
 //! vote twice in the same term.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +103,7 @@ pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, R
 }
 
 /// Records a change of the consensus configuration. Call it for final configurations, not for the joint one in between.
-// RENAME: record_configuration
-pub fn configured(
+pub fn record_configuration(
     state: &mut ClusterState,
     at: LogStamp,
     nodes: &BTreeMap<u64, MemberAddress>,

@@ -11,8 +11,7 @@ use super::rejections::{locked, not_installed};
 ///
 /// # Errors
 /// `PLUGIN_PINNED` when the plugin is pinned to another version than `version`.
-// RENAME: ensure_not_pinned
-pub fn not_pinned(
+pub fn ensure_not_pinned(
     state: &ClusterState,
     group: &GroupName,
     plugin: &PluginName,

@@ -113,7 +113,7 @@ fn ensure_dispatchable(
         && let Some(dispatched_at) = entry.dispatched_at
     {
         let is_retry_due =
-            step.kind.waits_for_ever() && at.proposed_at.since(dispatched_at) >= RETRY_MS;
+            step.kind.must_succeed_everywhere() && at.proposed_at.since(dispatched_at) >= RETRY_MS;
         if !is_retry_due {
             return Err(superseded(
                 id,
@@ -167,7 +167,12 @@ fn ensure_earlier_barriers_passed(operation: &Operation, step: usize) -> Result<
 fn sum_agent_starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> u64 {
     let records = nodes.filter_map(|node| state.nodes.get(node));
     records
-        .flat_map(|record| [record.boot, record.arrived().unwrap_or_default().index])
+        .flat_map(|record| {
+            [
+                record.boot,
+                record.arrival_grant().unwrap_or_default().index,
+            ]
+        })
         .fold(0, u64::wrapping_add)
 }
 
@@ -286,7 +291,7 @@ fn ensure_barrier_can_pass(
     }
     let has_failures = step.failed_nodes().next().is_some();
     if operation.reaction_to_failures(step).is_some()
-        || (has_failures && step.kind.waits_for_ever())
+        || (has_failures && step.kind.must_succeed_everywhere())
     {
         return Err(superseded(
             id,
@@ -331,7 +336,7 @@ pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize,
     step.finished_at = Some(at.proposed_at);
     step.summary = summary;
     operation.cursor = from + 1;
-    match operation.current().map(|next| next.kind) {
+    match operation.current_step().map(|next| next.kind) {
         None => operation.applier = None,
         Some(StepKind::Attach) => entities::renew_applier_grant(operation, at),
         Some(_) => {}
@@ -359,7 +364,7 @@ pub(super) fn reroute(
 
     let is_allowed = match (operation.kind, phase) {
         (OperationKind::Remove, Phase::Progressing) => {
-            operation.phase != Phase::RollingBack && !operation.is_past_return()
+            operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
         }
         (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
             operation.phase == Phase::Progressing
@@ -377,7 +382,7 @@ pub(super) fn reroute(
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
     let group_nodes: Vec<_> = state
-        .staying_in(&operation.group)
+        .staying_nodes_of(&operation.group)
         .map(|(id, _)| id.clone())
         .collect();
     step_nodes::put_admin_nodes_first(&mut steps, &state.nodes);
@@ -461,7 +466,10 @@ pub(super) fn relapse(
             .get(node)
             .is_some_and(|entry| entry.verdict == Some(Verdict::Verified))
     };
-    if current.kind.waits_for_ever() || failures.is_empty() || !failures.keys().all(is_verified) {
+    if current.kind.must_succeed_everywhere()
+        || failures.is_empty()
+        || !failures.keys().all(is_verified)
+    {
         return Err(superseded(
             id,
             "those nodes have not been verified in this step",

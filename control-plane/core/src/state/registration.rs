@@ -18,8 +18,7 @@ use super::rejections::outdated;
 use super::step_nodes;
 
 /// The command that registers what changed about a node that connects or reports; `None` if decisions see no change.
-// RENAME: plan_registration
-pub fn presented(
+pub fn plan_registration(
     state: &ClusterState,
     node: &NodeId,
     group: &GroupName,
@@ -28,7 +27,7 @@ pub fn presented(
     kong: &KongFacts,
 ) -> Option<Command> {
     let known = state.nodes.get(node);
-    let facts = NodeFacts::reported(known, kong);
+    let facts = NodeFacts::from_report(known, kong);
     let is_unchanged = known.is_some_and(|record| {
         &record.group == group
             && record.nonce == nonce
@@ -199,7 +198,7 @@ pub(super) fn new_node(
 pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     state.gone.remove(id);
     state.groups.entry(group.clone()).or_default();
-    if !state.stays(id) {
+    if !state.is_staying(id) {
         return;
     }
     for operation in state

@@ -19,8 +19,7 @@ use super::operation::Phase;
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since the backup, so its
 /// old decisions must not be carried out. Returns the aborted operations.
-// RENAME: restore_from_backup
-pub fn restored(
+pub fn restore_from_backup(
     state: &mut ClusterState,
     at: LogStamp,
     epoch: u64,

@@ -3,7 +3,7 @@
 //! An error is *ongoing* until it stops, or a later change ends it. For an ongoing error, and for harm,
 //! the view suggests a command that undoes kctl's last change before it.
 
-use kctl_shared::attention::{UNDO, group_flag};
+use kctl_shared::attention::{UNDO_SEPARATOR, group_flag};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::plural;
@@ -107,7 +107,7 @@ impl ViewSources<'_> {
             let mut condition = v1::Condition::from(harm);
             if let Some(undo_command) = self.suggest_undo_of_last_change(group) {
                 let symptom = condition.message;
-                condition.message = format!("{symptom}{UNDO}{undo_command}");
+                condition.message = format!("{symptom}{UNDO_SEPARATOR}{undo_command}");
                 condition.facts = Some(v1::ProblemFacts {
                     undo_command,
                     symptom,

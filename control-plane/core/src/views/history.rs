@@ -37,7 +37,7 @@ fn revision_view(group: &GroupName, plugin: &PluginName, revision: &Revision) ->
         version: revision.version.clone(),
         digest: revision.release.to_string(),
         method: revision.method.name().into(),
-        place: revision.method.place().into(),
+        place: revision.method.directory().into(),
         created_at: Some(Timestamp::to_proto(revision.at)),
         operation: revision.operation.to_string(),
         reason: revision.reason.clone(),

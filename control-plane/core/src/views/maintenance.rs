@@ -217,7 +217,7 @@ impl ViewSources<'_> {
                 name,
                 &group.configs,
             ),
-            configs_waiting: configs::waiting(
+            configs_waiting: configs::explain_wait(
                 self.state,
                 self.fleet,
                 self.now,

@@ -65,7 +65,7 @@ impl ViewSources<'_> {
 
         // For a live node this changes all the time and tells nothing.
         if !matches!(liveness, Liveness::Live | Liveness::Unknown) {
-            view.last_seen = Some(self.fleet.seen(id).to_proto());
+            view.last_seen = Some(self.fleet.last_seen(id).to_proto());
         }
         if let Some(node) = self.state.nodes.get(id) {
             view.ephemeral = node.ephemeral.is_some();
@@ -115,7 +115,7 @@ impl ViewSources<'_> {
         for condition in &status.conditions {
             view.conditions.push(condition.clone().into());
         }
-        view.found = self.found(id).map(found_plugin_view).collect();
+        view.found = self.unmanaged_plugins(id).map(found_plugin_view).collect();
         view.plugins = status
             .plugins
             .iter()
@@ -147,8 +147,7 @@ impl ViewSources<'_> {
     }
 
     /// The plugins on the node that the cluster does not manage.
-    // RENAME: unmanaged_plugins
-    pub fn found(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
+    pub fn unmanaged_plugins(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
         let status = self.fleet.status(id);
         status
             .into_iter()
@@ -216,7 +215,7 @@ fn node_plugin_view(
         view.version = release.version.clone();
         view.digest = release.digest.to_string();
         view.method = release.method.name().to_owned();
-        view.place = release.method.place().to_owned();
+        view.place = release.method.directory().to_owned();
     }
     if let Some(problem) = problem {
         view.code = problem.code.to_string();

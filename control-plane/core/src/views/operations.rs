@@ -66,7 +66,7 @@ impl ViewSources<'_> {
             reason: operation.reason.clone(),
             digest: operation.release.to_string(),
             method: operation.method.name().into(),
-            place: operation.method.place().into(),
+            place: operation.method.directory().into(),
             set_nginx: operation.set_nginx,
             partial: operation.is_partial(),
             excused: interventions::excuse_views(operation),

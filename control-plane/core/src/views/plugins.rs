@@ -23,13 +23,15 @@ impl ViewSources<'_> {
     pub fn plugin(&self, group: &GroupName, name: &PluginName, plugin: &Plugin) -> v1::PluginView {
         let operation = self.state.running_operation(plugin);
         // During the first install, show the release that is coming.
-        let installed = plugin.installed().or(operation.map(Operation::subject));
+        let installed = plugin
+            .installed()
+            .or(operation.map(Operation::subject_release));
         let digest = installed.map(|installed| installed.release);
         let release = digest.and_then(|digest| self.state.releases.get(&digest));
 
         let targets: Vec<_> = self
             .state
-            .staying_in(group)
+            .staying_nodes_of(group)
             .map(|(node, _)| node)
             .filter(|node| plugin.target.includes(node))
             .collect();
@@ -71,7 +73,7 @@ impl ViewSources<'_> {
                 .map(|installed| installed.method.name().into())
                 .unwrap_or_default(),
             place: installed
-                .map(|installed| installed.method.place().into())
+                .map(|installed| installed.method.directory().into())
                 .unwrap_or_default(),
             nginx: release.map_or_else(Vec::new, |release| {
                 release.nginx.iter().map(ToString::to_string).collect()

@@ -67,7 +67,7 @@ impl ViewSources<'_> {
 
         let old_samples: Vec<_> = self
             .state
-            .staying_in(&operation.group)
+            .staying_nodes_of(&operation.group)
             .filter(|(node, _)| !changed_nodes.contains_key(node))
             .filter_map(|(node, _)| NodeTraffic::of(self.fleet, node))
             .map(|traffic| Sample {
@@ -131,7 +131,7 @@ fn build_chart(samples: &[Sample<'_>], now: Timestamp) -> Vec<v1::TrafficStep> {
         let start = end.minus_ms(CHART_STEP_MS);
         let counts: Counts = samples
             .iter()
-            .map(|sample| sample.history.spread(start.max(sample.from)..end))
+            .map(|sample| sample.history.prorated_between(start.max(sample.from)..end))
             .sum();
         steps.push(v1::TrafficStep {
             requests: counts.requests,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
@@ -28,7 +28,7 @@ impl ViewSources<'_> {
         warnings.extend(self.warn_of_unchecked_traffic(operation));
         warnings.extend(self.warn_of_unchecked_configs(operation, &nodes));
         if let Some(release) = self.state.releases.get(&operation.release) {
-            warnings.extend(self.skipping_nodes(operation, release.runtime()));
+            warnings.extend(self.warn_of_skipped_plugin(operation, release.runtime()));
         }
         warnings.extend(self.warn_of_replaced_servers(operation, &nodes));
         warnings.extend(self.warn_of_unrestored_configs(operation));
@@ -68,7 +68,7 @@ impl ViewSources<'_> {
         Some(format!(
             "{}: the agent does not report (NODE_LOST). The {} waits {how_long}. To go on without the node once it has \
              started: kctl operation excuse {id} --node {first} -m REASON",
-            names(&silent_nodes),
+            join_names(&silent_nodes),
             operation.kind.as_str()
         ))
     }
@@ -99,7 +99,7 @@ impl ViewSources<'_> {
             .state
             .nodes_of(&operation.group)
             .any(|(_, node)| !node.facts.datastore.is_empty());
-        if !undoes_removal || has_database || self.state.configures_files(&operation.group) {
+        if !undoes_removal || has_database || self.state.has_configs_in_files(&operation.group) {
             return None;
         }
         Some(format!(
@@ -127,7 +127,7 @@ impl ViewSources<'_> {
         Some(format!(
             "{}: if Kong started the present server of {plugin}, that server ends with the first old worker, as in every reload. \
              Requests in other old workers then fail, or pass without the plugin before Kong 3.8",
-            names(&nodes)
+            join_names(&nodes)
         ))
     }
 
@@ -144,8 +144,11 @@ impl ViewSources<'_> {
     }
 
     /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.
-    // RENAME: warn_of_skipped_plugin
-    pub fn skipping_nodes(&self, operation: &Operation, runtime: Runtime) -> Option<String> {
+    pub fn warn_of_skipped_plugin(
+        &self,
+        operation: &Operation,
+        runtime: Runtime,
+    ) -> Option<String> {
         let nodes = operation.nodes();
         let nodes: Vec<_> = nodes
             .iter()
@@ -157,7 +160,7 @@ impl ViewSources<'_> {
         }
         Some(format!(
             "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the plugin until the server is back",
-            names(&nodes),
+            join_names(&nodes),
             operation.plugin
         ))
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::configs::waiting;
+use kctl_core::rollout::configs::explain_wait;
 use kctl_core::rollout::fleet::{AgentReport, Fleet};
 use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::plan;
@@ -13,7 +13,7 @@ use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::{RequestKey, TrafficCheck};
-use kctl_core::state::{ClusterState, Command, apply, restored};
+use kctl_core::state::{ClusterState, Command, apply, restore_from_backup};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::digest::Digest;
@@ -60,7 +60,7 @@ pub fn revision(number: u32) -> ConfigRevision {
 impl Cluster {
     fn new() -> Self {
         let mut cluster = Self {
-            state: ClusterState::current(),
+            state: ClusterState::at_supported_level(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
             index: 0,
@@ -151,7 +151,7 @@ impl Cluster {
                 scans: 1,
                 differing,
                 refused,
-                ..ConfigReport::of(&task)
+                ..ConfigReport::for_task(&task)
             }),
         );
     }
@@ -166,7 +166,7 @@ impl Cluster {
         let report = ConfigReport {
             scans: 1,
             late: vec![plane],
-            ..ConfigReport::of(&self.task(0).unwrap())
+            ..ConfigReport::for_task(&self.task(0).unwrap())
         };
         self.report(0, Some(report));
     }
@@ -337,7 +337,7 @@ fn each_healing_of_drift_gets_one_audit_record() {
         let report = ConfigReport {
             scans: 1,
             healed: healed(at),
-            ..ConfigReport::of(&cluster.task(0).unwrap())
+            ..ConfigReport::for_task(&cluster.task(0).unwrap())
         };
         cluster.report(0, Some(report));
         assert_eq!(cluster.run_leader(), records);
@@ -357,7 +357,7 @@ fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
     cluster.report_disconnected_plane("known");
     assert_eq!(cluster.run_leader(), 0);
     let configs = &cluster.state.groups[&group()].configs;
-    let wait = waiting(
+    let wait = explain_wait(
         &cluster.state,
         &cluster.fleet,
         cluster.now,
@@ -418,7 +418,7 @@ fn after_a_restore_nodes_only_compare() {
 
     let at = log_stamp(100, cluster.now);
     let new_epoch = 2;
-    restored(
+    restore_from_backup(
         &mut cluster.state,
         at,
         new_epoch,

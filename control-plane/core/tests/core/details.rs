@@ -37,7 +37,7 @@ fn assert_only_details_dropped(stored: &Operation, original: &Operation) {
     assert_eq!(stored.phase, original.phase);
     assert_eq!(stored.error, original.error);
     assert_eq!(stored.is_partial(), original.is_partial());
-    assert_eq!(stored.unserved(), original.unserved());
+    assert_eq!(stored.missed_nodes(), original.missed_nodes());
 
     for (step, original_step) in stored.steps.iter().zip(&original.steps) {
         assert_eq!(step.phase, original_step.phase);

@@ -133,7 +133,7 @@ fn an_install_whose_nodes_have_all_gone_continues_with_the_next_one() {
         pods.install();
         pods.run_until(|pods| {
             pods.operation()
-                .current()
+                .current_step()
                 .is_some_and(|step| step.kind == kind)
         });
         pods.end("a", Departure::Stopped);
@@ -159,7 +159,7 @@ fn an_install_whose_nodes_have_all_gone_continues_with_the_next_one() {
 fn a_node_that_arrives_after_the_last_wave_keeps_the_plugin() {
     let mut pods = Pods::new(&["a"]);
     pods.install();
-    pods.run_until(|pods| pods.operation().current().is_none());
+    pods.run_until(|pods| pods.operation().current_step().is_none());
 
     pods.arrive(
         "b",
@@ -190,7 +190,7 @@ fn an_install_fails_when_only_an_excused_node_is_left() {
         pods.intervene(Intervention::Excuse { node: node("b") });
         pods.run_until(|pods| {
             pods.operation()
-                .current()
+                .current_step()
                 .is_some_and(|step| step.wave == wave)
         });
         pods.end("a", Departure::Stopped);
@@ -211,7 +211,10 @@ fn a_removal_names_a_silent_node_and_cleans_it_when_it_returns() {
         let leftovers = |pods: &Pods| pods.state.groups[&group()].leftovers.len();
         pods.remove();
 
-        assert_eq!(pods.run_to_end().unserved(), BTreeSet::from([node("b")]));
+        assert_eq!(
+            pods.run_to_end().missed_nodes(),
+            BTreeSet::from([node("b")])
+        );
         assert!(pods.operation().is_partial());
         pods.wait(absence_ms);
         assert_eq!(leftovers(&pods), expected_leftovers);
@@ -285,7 +288,7 @@ fn a_late_goodbye_removes_no_later_start() {
         pods.say_goodbye("a", first, Departure::Crashed),
         Err(Code::SUPERSEDED)
     );
-    assert!(pods.state.stays(&node("a")));
+    assert!(pods.state.is_staying(&node("a")));
 }
 
 #[test]

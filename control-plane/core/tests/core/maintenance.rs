@@ -4,7 +4,7 @@
 //! `SUPERSEDED` is the rejection of a command that was decided on an older state.
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::fleet::{RejectReason, stranger};
+use kctl_core::rollout::fleet::{RejectReason, find_reject_reason};
 use kctl_core::state::Command;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, has_outdated_state};
 use kctl_core::state::model::Node;
@@ -256,7 +256,7 @@ fn an_outdated_proof_does_not_forget_a_leaving_node() {
     decommission(&mut world, 3);
     let answer = |world: &World| {
         let record = &world.state.nodes[&node(3)];
-        (record.boot, record.leaves_under().unwrap())
+        (record.boot, record.leaving_grant().unwrap())
     };
     let forget_with = |answer| NodeChange::Forget {
         proof: "nothing of kctl's is left there".into(),
@@ -546,7 +546,7 @@ fn a_barrier_is_rejected_if_it_came_to_need_a_scan_after_the_decision() {
     world.run_until("the first wave is dispatched", |world| {
         world
             .operation()
-            .current()
+            .current_step()
             .is_some_and(|step| step.kind == StepKind::Disable && is_fully_dispatched(step))
     });
 
@@ -602,7 +602,10 @@ fn a_report_from_before_the_agents_restart_settles_nothing() {
     let mut world = World::new(1, 4);
     world.install("1.0.0");
     world.run_until("all nodes are dispatched", |world| {
-        world.operation().current().is_some_and(is_fully_dispatched)
+        world
+            .operation()
+            .current_step()
+            .is_some_and(is_fully_dispatched)
     });
     let settle = |world: &World, starts| Command::Settle {
         operation: world.current.clone(),
@@ -627,7 +630,7 @@ fn an_agent_with_an_older_generation_than_it_reported_needs_approval() {
     let reported_generation = world.state.generation;
     let is_connected = false;
     let reject_reason = |world: &World, generation| {
-        stranger(
+        find_reject_reason(
             &world.state,
             &node(0),
             &record.nonce,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::ephemeral::{Arrival, Newcomer, arrival};
-use kctl_core::rollout::fleet::{AgentReport, Fleet, stranger};
+use kctl_core::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
+use kctl_core::rollout::fleet::{AgentReport, Fleet, find_reject_reason};
 use kctl_core::rollout::lease::LEASE_MS;
 use kctl_core::rollout::{WaitingOn, plan, runbook};
 use kctl_core::state::churn::Departure;
@@ -15,7 +15,9 @@ use kctl_core::state::model::{NodeFacts, Target};
 use kctl_core::state::operation::{
     Intervention, Operation, OperationKind, Policy, RequestKey, Step,
 };
-use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, apply_by, invariants, presented};
+use kctl_core::state::{
+    CONTROL_PLANE, ClusterState, Command, apply_by, invariants, plan_registration,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::nonce;
@@ -102,7 +104,7 @@ impl Pods {
 
         let waves = ["1", "100%"].map(str::to_owned).to_vec();
         let mut pods = Self {
-            state: ClusterState::current(),
+            state: ClusterState::at_supported_level(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
             running: BTreeMap::new(),
@@ -145,7 +147,7 @@ impl Pods {
     /// Registers a permanent node without an Admin API.
     pub fn add_machine(&mut self, name: &str) {
         let nonce = name.to_owned();
-        let facts = NodeFacts::reported(None, &machine_kong());
+        let facts = NodeFacts::from_report(None, &machine_kong());
         self.running.insert(
             node(name),
             AgentStart {
@@ -182,7 +184,7 @@ impl Pods {
         let connected = stream == Stream::Open;
         let node = &node(name);
         let AgentStart { nonce, boot } = &agent.start;
-        let mismatch = stranger(
+        let mismatch = find_reject_reason(
             &self.state,
             node,
             nonce,
@@ -195,10 +197,10 @@ impl Pods {
             node,
             agent,
             kong: &pod_kong(),
-            stranger: mismatch,
+            mismatch,
             connected,
         };
-        arrival(&self.state, &self.fleet, self.now, newcomer)
+        decide_arrival(&self.state, &self.fleet, self.now, newcomer)
     }
 
     #[track_caller]
@@ -219,7 +221,7 @@ impl Pods {
     pub fn restart(&mut self, name: &str) {
         let start = self.running.get_mut(&node(name)).unwrap();
         start.boot += 1;
-        let command = presented(
+        let command = plan_registration(
             &self.state,
             &node(name),
             &group(),
@@ -280,7 +282,7 @@ impl Pods {
             .state
             .nodes
             .iter()
-            .filter(|(id, record)| record.stays() && self.target.includes(id));
+            .filter(|(id, record)| record.is_staying() && self.target.includes(id));
         nodes.map(|(id, _)| id.clone()).collect()
     }
 
@@ -347,7 +349,7 @@ impl Pods {
                 task: spec.task.map(|task| EntityReport {
                     scans: 2,
                     empty_in_a_row: 2,
-                    ..EntityReport::of(&task)
+                    ..EntityReport::for_task(&task)
                 }),
                 configures: true,
                 ..NodeStatus::default()

@@ -437,7 +437,7 @@ fn aborting_a_removal_restores_everything_in_reverse_order() {
     // All nodes have dropped the plugin. n2 has no Admin API, so it gets the plugin back first.
     world.remove();
     world.run_until("at its last barrier", |world| {
-        world.operation().current().is_some_and(|step| {
+        world.operation().current_step().is_some_and(|step| {
             step.nodes.contains_key(&node(2)) && step.verified_nodes().count() == 1
         })
     });
@@ -540,7 +540,9 @@ fn an_abort_with_wrong_steps_is_rejected() {
 fn a_removal_that_deletes_files_cannot_be_aborted() {
     let mut world = world_with_entities(15);
     world.remove();
-    world.run_until("purging", |world| world.operation().is_past_return());
+    world.run_until("purging", |world| {
+        world.operation().is_past_point_of_no_return()
+    });
     assert_eq!(world.abort().unwrap_err(), "PAST_POINT_OF_NO_RETURN");
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);

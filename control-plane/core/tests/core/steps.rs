@@ -88,7 +88,7 @@ fn after_disable_no_node_runs_the_plugin_and_an_abort_restores_it() {
     for seed in 0..10 {
         let mut world = remove_until_paused_after(seed, StepKind::Disable);
         assert_eq!(world.count_loaded(), 0);
-        assert!(!world.operation().is_past_return());
+        assert!(!world.operation().is_past_point_of_no_return());
         let passed = world
             .operation()
             .steps

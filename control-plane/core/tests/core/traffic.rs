@@ -296,7 +296,10 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
         let error = world.error();
         assert_eq!(error.code, code, "{error}");
         assert_eq!(
-            world.operation().touched(&[StepKind::Enable]).len(),
+            world
+                .operation()
+                .dispatched_nodes(&[StepKind::Enable])
+                .len(),
             1,
             "{error}"
         );
@@ -368,7 +371,13 @@ fn a_retry_compares_with_the_time_before_the_release() {
     world.retry_failed().unwrap();
     world.run_until("the next stop", |world| world.phase() != Phase::Progressing);
     assert_eq!(world.phase(), Phase::Paused);
-    assert_eq!(world.operation().touched(&[StepKind::Enable]).len(), 1);
+    assert_eq!(
+        world
+            .operation()
+            .dispatched_nodes(&[StepKind::Enable])
+            .len(),
+        1
+    );
 }
 
 #[test]

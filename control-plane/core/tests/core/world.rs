@@ -130,7 +130,7 @@ pub fn registration(node: &NodeId, record: Node) -> Command {
 impl World {
     pub fn new(seed: u64, nodes: usize) -> Self {
         let mut world = Self {
-            state: ClusterState::current(),
+            state: ClusterState::at_supported_level(),
             fleet: Fleet::default(),
             agents: BTreeMap::new(),
             entities: BTreeSet::new(),

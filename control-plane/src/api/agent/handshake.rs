@@ -17,16 +17,16 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::mpsc;
 
 use super::AgentStream;
-use crate::access::speaks_for;
+use crate::access::ensure_own_node;
 use crate::api::ephemeral;
 use crate::api::maintenance::approval_required;
 use crate::api::references::ReferenceQueries;
 use crate::inventory::{AgentRequest, SessionHandle};
-use crate::rollout::ephemeral::{Arrival, Newcomer, arrival};
+use crate::rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use crate::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use crate::state::access::check_agent;
 use crate::state::ephemeral::AgentStart;
-use crate::state::{Command, presented};
+use crate::state::{Command, plan_registration};
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,
@@ -50,7 +50,7 @@ impl AgentStream {
     pub(super) async fn admit(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
         let node = NodeId::parse(&hello.node)?;
         let group = GroupName::parse(&hello.group)?;
-        speaks_for(&self.caller, &hello.node)?;
+        ensure_own_node(&self.caller, &hello.node)?;
         let certificate = self.caller.certificate();
         if let Some(certificate) = certificate {
             self.api.consensus.with_state(|state| {
@@ -87,7 +87,7 @@ impl AgentStream {
 
         let now = Timestamp::now();
         // An agent that presents a certificate supports TLS, which came with level 2.
-        let level = Level::reported(hello.feature_level).or(certificate.map(|_| Level::TWO));
+        let level = Level::from_wire(hello.feature_level).or(certificate.map(|_| Level::TWO));
         let is_supervised = hello.ephemeral.is_some_and(|settings| settings.supervised);
         let build = AgentBuild {
             version: hello.agent_version.into(),
@@ -98,7 +98,7 @@ impl AgentStream {
             self.api
                 .inventory
                 .open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.inventory.certify(
+        self.api.inventory.record_authority(
             &handle.node,
             certificate.map(|certificate| certificate.authority),
         );
@@ -127,7 +127,7 @@ impl AgentStream {
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !is_approved {
             let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
-            self.api.inventory.refuse(node, record);
+            self.api.inventory.record_rejection(node, record);
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -165,7 +165,7 @@ impl AgentStream {
             Some(Arrival::New(command)) => return Ok(Some(*command)),
             Some(Arrival::Early(fault)) => return Err(fault),
             Some(Arrival::Clone(fault)) => {
-                self.api.inventory.found_clone(node, Timestamp::now());
+                self.api.inventory.record_clone(node, Timestamp::now());
                 return Err(fault);
             }
         }
@@ -173,7 +173,7 @@ impl AgentStream {
         if let Some(reason) = reject_reason {
             self.api
                 .inventory
-                .refuse(node, rejected_agent(reason, hello, group.clone()));
+                .record_rejection(node, rejected_agent(reason, hello, group.clone()));
             return Err(approval_required(node, reason));
         }
         Ok(None)
@@ -202,11 +202,11 @@ impl AgentStream {
             node,
             agent,
             kong: &status.kong,
-            stranger: reject_reason,
+            mismatch: reject_reason,
             connected,
         };
         Ok(Some(self.api.publisher.view(|sources| {
-            arrival(sources.state, sources.fleet, sources.now, newcomer)
+            decide_arrival(sources.state, sources.fleet, sources.now, newcomer)
         })))
     }
 
@@ -218,7 +218,7 @@ impl AgentStream {
         status: &NodeStatus,
     ) -> Result<(), Fault> {
         let command = self.api.consensus.with_state(|state| {
-            presented(
+            plan_registration(
                 state,
                 node,
                 &identity.group,

@@ -71,7 +71,7 @@ impl Api {
         }
         if !update.dry_run {
             self.publisher
-                .view(|sources| admission::configs::can_write(sources, &update.group))?;
+                .view(|sources| admission::configs::ensure_writable(sources, &update.group))?;
         }
 
         let compared = self
@@ -143,7 +143,7 @@ impl Api {
             number: compared.base + 1,
             set: self
                 .vault
-                .keep(&sealing_context(&update.group), &bytes)
+                .seal_and_store(&sealing_context(&update.group), &bytes)
                 .await?,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),

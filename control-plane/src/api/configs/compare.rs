@@ -15,7 +15,7 @@ use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
 
 use super::views::{change_view, problem_view};
-use crate::access::require;
+use crate::access::ensure_role;
 use crate::admission;
 use crate::api::Api;
 use crate::state::access::Role;
@@ -94,9 +94,9 @@ impl Api {
             .map(|entry| entry.name.clone())
             .collect();
         let (is_read_only, in_files) = self.publisher.view(|sources| {
-            admission::configs::check(sources, &group, &plugins)?;
-            let is_read_only = admission::configs::can_write(sources, &group).is_err();
-            Ok::<_, Fault>((is_read_only, sources.state.configures_files(&group)))
+            admission::configs::ensure_loaded_everywhere(sources, &group, &plugins)?;
+            let is_read_only = admission::configs::ensure_writable(sources, &group).is_err();
+            Ok::<_, Fault>((is_read_only, sources.state.has_configs_in_files(&group)))
         })?;
 
         let (newest, secrets) = self
@@ -158,7 +158,7 @@ impl Api {
         if let Some(revision) = newest
             && let Some(refused_by_kong) = &revision.applied
         {
-            set.settle(|id| refused_by_kong.contains_key(id));
+            set.mark_applied(|id| refused_by_kong.contains_key(id));
         }
         self.consensus.with_state(|state| {
             if let Some(record) = state.groups.get(group) {
@@ -244,5 +244,5 @@ impl Api {
 
 /// Whether the caller may see the secret values of its group.
 fn can_read_secrets() -> bool {
-    require(Role::Operator, "").is_ok()
+    ensure_role(Role::Operator, "").is_ok()
 }

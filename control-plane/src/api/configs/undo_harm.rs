@@ -49,7 +49,7 @@ impl Api {
         let mut first_attempts: BTreeMap<RevisionKey, Instant> = BTreeMap::new();
         loop {
             let revisions = self.consensus.with_state(harmful_revisions);
-            let is_leader = self.publisher.leads();
+            let is_leader = self.publisher.is_leader();
             first_attempts.retain(|key, _| is_leader && revisions.contains_key(key));
 
             if revisions.is_empty() {
@@ -84,7 +84,7 @@ impl Api {
         // The undo runs the code of a request, whose access checks need a caller.
         let caller = Caller {
             name: CONTROL_PLANE.into(),
-            right: Privilege::All,
+            privilege: Privilege::All,
         };
         caller.scope(join_all(undos)).await;
     }

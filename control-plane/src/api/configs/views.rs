@@ -37,7 +37,7 @@ pub(super) fn config_view(
         State::Invalid => ConfigState::Invalid,
     };
     v1::ConfigView {
-        config: Some(plugin_config::message(&entry)),
+        config: Some(plugin_config::to_message(&entry)),
         managed,
         state: view_state.into(),
         effective,

@@ -67,7 +67,7 @@ impl Scrape {
         )?;
         let Gauges {
             term,
-            leads,
+            is_leader: leads,
             applied_index,
         } = self.member;
         for (name, help, value) in [
@@ -209,7 +209,8 @@ impl Scrape {
         )?;
 
         let stalls = running().flat_map(|operation| {
-            let seconds = stall::since(operation).map_or(0, |since| self.now.since(since) / 1000);
+            let seconds =
+                stall::stalled_since(operation).map_or(0, |since| self.now.since(since) / 1000);
             operation.plugins.iter().map(move |plugin| {
                 (
                     [&*operation.id, &*operation.group, plugin.as_str()],

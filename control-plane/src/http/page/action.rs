@@ -207,5 +207,5 @@ fn request_id() -> String {
 fn nodes_of(step: &StepView) -> String {
     let mut nodes: Vec<&str> = step.nodes.iter().map(|node| node.node.as_str()).collect();
     alphanumeric_sort::sort_str_slice(&mut nodes);
-    kctl_shared::attention::names(&nodes)
+    kctl_shared::attention::join_names(&nodes)
 }

@@ -98,7 +98,7 @@ pub(super) fn first_nodes(problem: &AttentionView) -> Vec<&str> {
 
 /// A badge with the colour and symbol of the problem's severity.
 pub(super) fn problem_badge<'a>(problem: &AttentionView, text: &'a str) -> StateBadge<'a> {
-    let (tone, symbol) = if problem.is_grave() {
+    let (tone, symbol) = if problem.is_error() {
         (Tone::Bad, "✖")
     } else {
         (Tone::Warn, "▲")

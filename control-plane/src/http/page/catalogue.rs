@@ -29,13 +29,16 @@ impl<'a> Catalogue<'a> {
     pub fn new(view: &'a StatusView, limit: usize) -> Self {
         let mut plugins = Reach::all(&view.plugins, &view.nodes);
         plugins.sort_by_key(|reach| {
-            let is_settled = reach.plugin.operation.is_empty() && reach.is_whole();
+            let is_settled = reach.plugin.operation.is_empty() && reach.is_running_everywhere();
             (is_settled, &reach.plugin.name)
         });
         plugins.truncate(limit);
         Self {
             plugins,
-            by_hand: attention::by_hand(view).into_iter().take(limit).collect(),
+            by_hand: attention::unmanaged_lua_plugins(view)
+                .into_iter()
+                .take(limit)
+                .collect(),
         }
     }
 }

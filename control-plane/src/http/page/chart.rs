@@ -174,8 +174,8 @@ fn load_errors(
     };
 
     let history = request.shared.state.counters.error_history();
-    let mut errors = history.of(group, plugin, &operation.version, rollout.start..axis.to);
-    let former_errors = history.of(group, plugin, former_version, axis.from..rollout.start);
+    let mut errors = history.query(group, plugin, &operation.version, rollout.start..axis.to);
+    let former_errors = history.query(group, plugin, former_version, axis.from..rollout.start);
     errors.slots.extend(former_errors.slots);
 
     // After a rollback, later errors of the release belong to another attempt.

@@ -4,7 +4,7 @@
 
 use askama::Template;
 use kctl_shared::codes::{Code, Topic};
-use kctl_shared::configs::{ConfigState, is_about_file};
+use kctl_shared::configs::{ConfigState, is_declarative_file_error};
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
@@ -18,7 +18,7 @@ use super::badge::StateBadge;
 use super::code::CodeLink;
 use super::request::Cached;
 use super::{PageRequest, clip};
-use crate::plugin_config::entry;
+use crate::plugin_config::parse_entry;
 
 const MAX_ROWS: usize = 50;
 
@@ -71,7 +71,7 @@ impl ConfigsSource {
             .iter()
             .map(|item| Code::parse(&item.code));
         let problems = codes
-            .filter(|code| code.is_about(Topic::Configs) || is_about_file(code))
+            .filter(|code| code.is_about(Topic::Configs) || is_declarative_file_error(code))
             .count();
         let key = CacheKey {
             group: group_view.cloned(),
@@ -142,7 +142,7 @@ fn mentions_plugin(sentence: &str, plugin: &str) -> bool {
 impl Row {
     fn new(view: &ConfigView) -> Self {
         let config = view.config.clone().unwrap_or_default();
-        let scope = entry(&config)
+        let scope = parse_entry(&config)
             .map(|entry| entry.scope.describe())
             .unwrap_or_default();
         Self {

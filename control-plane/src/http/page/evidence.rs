@@ -4,7 +4,7 @@
 //! step. The charts show requests per node on one scale, so that sides of different size compare.
 
 use askama::Template;
-use kctl_shared::evidence::{self, COLUMNS, Side};
+use kctl_shared::evidence::{self, COLUMNS, TrafficRow};
 use kctl_shared::proto::v1::OperationView;
 
 /// The height of a chart, and the width of each of its steps.
@@ -14,7 +14,7 @@ const COLUMN_WIDTH: usize = 10;
 #[derive(Debug, Template)]
 #[template(path = "evidence.html")]
 pub(super) struct Evidence<'a> {
-    sides: Vec<(Side<'a>, Vec<Column>)>,
+    sides: Vec<(TrafficRow<'a>, Vec<Column>)>,
 }
 
 /// The requests per node in one time step.
@@ -27,7 +27,7 @@ struct Column {
 
 impl<'a> Evidence<'a> {
     pub fn new(operation: &'a OperationView) -> Self {
-        let sides = evidence::sides(operation);
+        let sides = evidence::traffic_rows(operation);
         let peak = sides.iter().map(peak_requests_per_node).max();
         let peak = peak.unwrap_or_default().max(1);
 
@@ -41,17 +41,17 @@ impl<'a> Evidence<'a> {
     }
 }
 
-fn node_count(side: &Side<'_>) -> u64 {
+fn node_count(side: &TrafficRow<'_>) -> u64 {
     u64::from(side.traffic.nodes.max(1))
 }
 
-fn peak_requests_per_node(side: &Side<'_>) -> u64 {
+fn peak_requests_per_node(side: &TrafficRow<'_>) -> u64 {
     let peak = side.traffic.steps.iter().map(|step| step.requests).max();
     peak.unwrap_or_default().div_ceil(node_count(side))
 }
 
 /// A column with `peak` requests per node fills the chart's height.
-fn draw_columns(side: &Side<'_>, peak: u64) -> Vec<Column> {
+fn draw_columns(side: &TrafficRow<'_>, peak: u64) -> Vec<Column> {
     let full_scale = peak * node_count(side);
     let height = |count: u64| {
         count

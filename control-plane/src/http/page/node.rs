@@ -138,8 +138,8 @@ fn events(request: &PageRequest, node: &str) -> Vec<Event> {
     }
 
     let limit = DETAILED_OPERATIONS + request.view.operations.len();
-    for operation in request.reads().outlines(limit, Some(node)) {
-        let lines = operation_log::of(std::slice::from_ref(&operation));
+    for operation in request.reads().operation_outlines(limit, Some(node)) {
+        let lines = operation_log::collect_lines(std::slice::from_ref(&operation));
         events.extend(
             lines
                 .into_iter()

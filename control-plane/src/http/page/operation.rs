@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::codes::Code;
-use kctl_shared::evidence::rolled_back;
+use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log;
 use kctl_shared::plural;
@@ -122,10 +122,10 @@ impl<'a> OperationCard<'a> {
             } else {
                 Buttons::default()
             },
-            rolled_back: rolled_back(operation),
+            rolled_back: describe_rollback(operation),
             evidence: Evidence::new(operation),
             step: current_step(operation)
-                .map(operation_log::title)
+                .map(operation_log::step_title)
                 .unwrap_or_default(),
             progress: Progress::new(operation),
         }

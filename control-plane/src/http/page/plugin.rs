@@ -95,7 +95,7 @@ impl<'a> PluginInGroup<'a> {
         let name = &request.name;
         let requested_group = &request.query.group;
         let mut history = request.reads().history(None, name);
-        let mut operations = request.reads().outlines(usize::MAX, None);
+        let mut operations = request.reads().operation_outlines(usize::MAX, None);
         operations.retain(|o| o.plugins.contains(name));
         let installed = || request.view.plugins.iter().filter(|p| p.name == *name);
 

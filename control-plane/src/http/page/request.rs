@@ -133,7 +133,7 @@ impl PageRequest {
             .shared
             .state
             .reads
-            .outlines(limit.saturating_add(self.view.operations.len()), None);
+            .operation_outlines(limit.saturating_add(self.view.operations.len()), None);
         // The view and the state are read at different moments, so an operation may have ended in only one of them.
         ended.retain(|o| {
             o.finished_at.is_some() && self.running_operations().all(|running| running.id != o.id)

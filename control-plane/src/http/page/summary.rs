@@ -44,7 +44,7 @@ impl Summary {
             plugins_tile(view),
             operations_tile(view),
         ];
-        if view.attention.iter().any(AttentionView::is_grave) {
+        if view.attention.iter().any(AttentionView::is_error) {
             for tile in tiles.iter_mut().filter(|tile| tile.tone == Tone::Good) {
                 tile.tone = Tone::Idle;
             }
@@ -159,7 +159,7 @@ fn nodes_tile(view: &StatusView) -> Tile {
     let value = format!("{live}/{}", view.nodes.len());
 
     let would_not_restart = view.nodes.iter().filter(|n| !would_restart(n)).count();
-    let errors = view.attention.iter().filter(|problem| problem.is_grave());
+    let errors = view.attention.iter().filter(|problem| problem.is_error());
     let nodes_with_errors = errors
         .flat_map(|problem| &problem.nodes)
         .collect::<BTreeSet<_>>()
@@ -210,12 +210,15 @@ fn plugins_tile(view: &StatusView) -> Tile {
     let (changing, settled): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
         .into_iter()
         .partition(|r| !r.plugin.operation.is_empty());
-    let incomplete = settled.iter().filter(|reach| reach.is_short()).count();
+    let incomplete = settled
+        .iter()
+        .filter(|reach| reach.is_missing_somewhere())
+        .count();
     let (note, (tone, symbol)) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
     } else if incomplete == 0 && !changing.is_empty() {
         (format!("{} being changed", changing.len()), BUSY)
-    } else if incomplete == 0 && !settled.iter().all(Reach::is_whole) {
+    } else if incomplete == 0 && !settled.iter().all(Reach::is_running_everywhere) {
         ("unknown on nodes that do not report".into(), IDLE)
     } else if incomplete == 0 {
         ("loaded on all their nodes".into(), GOOD)

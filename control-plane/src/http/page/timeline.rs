@@ -71,7 +71,7 @@ struct RemovalStep<'a> {
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
     let operation = &*lookup::operation(&request.shared.state, &request.view, &request.name)?;
     let node = request.query.node.trim();
-    let mut log = operation_log::of(std::slice::from_ref(operation));
+    let mut log = operation_log::collect_lines(std::slice::from_ref(operation));
     log.retain(|line| matches_filter(node, &line.node));
     log.reverse();
     let (log, paging) = Paging::paginate(log, PAGE_SIZE, request);

@@ -112,8 +112,9 @@ impl Catalog {
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
             // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that user's.
-            let fits =
-                |rock: &&LockedRock| rock.namespace.is_none() || wanted.accepts(&rock.full_name());
+            let fits = |rock: &&LockedRock| {
+                rock.namespace.is_none() || wanted.matches_name(&rock.full_name())
+            };
             let locked = file.lock.rock(&wanted.name).filter(fits);
             return Ok(locked
                 .map(|rock| rock.version.clone())

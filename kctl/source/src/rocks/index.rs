@@ -62,7 +62,7 @@ impl Index {
             .manifest
             .iter()
             .flat_map(|manifest| manifest.files(&wanted.name));
-        files.any(|file| wanted.admits(&file.version))
+        files.any(|file| wanted.can_select(&file.version))
     }
 
     /// Warns of the failure, once.
@@ -106,7 +106,9 @@ impl Index {
             .unfiltered
             .iter()
             .flat_map(|all| all.files(&wanted.name));
-        let listed: Vec<RockFile> = listed.filter(|file| wanted.admits(&file.version)).collect();
+        let listed: Vec<RockFile> = listed
+            .filter(|file| wanted.can_select(&file.version))
+            .collect();
         if !listed.is_empty() {
             return Ok(listed);
         }
@@ -115,7 +117,7 @@ impl Index {
         let Some(version) = wanted.version().filter(|v| v.revision().is_some()) else {
             return Ok(Vec::new());
         };
-        for file in RockFile::guesses(&wanted.name, version) {
+        for file in RockFile::possible_files(&wanted.name, version) {
             match server
                 .fetch_file(http, &file.to_string(), MAX_COMPRESSED)
                 .await

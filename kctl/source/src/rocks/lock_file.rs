@@ -51,7 +51,9 @@ impl LockFile {
 
     pub fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
         match self.lock.rock(&wanted.name) {
-            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => {
+            Some(rock)
+                if wanted.matches_name(&rock.full_name()) && wanted.matches(&rock.version) =>
+            {
                 Ok(rock)
             }
             Some(rock) => Err(self.mismatch_error(&format!(

@@ -195,7 +195,7 @@ impl Rockspec<'_> {
 
     fn pack(&self, mut files: Vec<(String, Vec<u8>)>) -> Result<Vec<u8>, Fault> {
         files.insert(0, (self.file.to_owned(), self.text.to_vec()));
-        rock::source_rock(&files).map_err(|e| self.source_error(&e.to_string()))
+        rock::write_source_rock(&files).map_err(|e| self.source_error(&e.to_string()))
     }
 
     fn source_error(&self, why: &str) -> Fault {

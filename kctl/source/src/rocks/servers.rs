@@ -413,7 +413,7 @@ impl Servers {
         if self.walk_route(wanted).blocking_error.is_some()
             && !offers
                 .iter()
-                .any(|offer| wanted.admits(&offer.file.version))
+                .any(|offer| wanted.can_select(&offer.file.version))
         {
             return Err(self.not_found(wanted));
         }
@@ -429,7 +429,7 @@ impl Servers {
         let offers = self.find(wanted).await?;
         offers
             .into_iter()
-            .find(|offer| wanted.admits(&offer.file.version))
+            .find(|offer| wanted.can_select(&offer.file.version))
             .ok_or_else(|| self.not_found(wanted))
     }
 
@@ -498,7 +498,7 @@ impl Servers {
         versions.dedup();
         versions.truncate(MAX_VERSIONS_SHOWN);
         let similar_names =
-            Manifest::near(self.names(wanted).into_iter(), &wanted.name).into_iter();
+            Manifest::suggest_names(self.names(wanted).into_iter(), &wanted.name).into_iter();
         let similar_names: Vec<String> = similar_names
             .map(|similar_names| full_name(wanted.namespace.as_deref(), similar_names))
             .collect();

@@ -44,7 +44,7 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
         .into());
     }
 
-    let mut temporary = file::beside(path, 0o600).map_err(|e| write_error(path, e))?;
+    let mut temporary = file::create_temp_beside(path, 0o600).map_err(|e| write_error(path, e))?;
     let mut stream = ctx
         .client
         .unary(ClusterApi::backup, BackupRequest {})

@@ -38,7 +38,7 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
     let key = read_or_empty(ca_key_file)?;
     if ca_file.is_some() {
         // Check the files here, before the key is sent.
-        Authority::given(&certificate, key.clone())?;
+        Authority::from_pem(&certificate, key.clone())?;
         ctx.client.require_level(Level::THREE, "--ca-file").await?;
     }
 

@@ -155,7 +155,7 @@ fn load_existing_config(
         format!("this machine has joined a cluster as member {id}, so it cannot start a new one")
     } else if joins && config.join.is_none() && !identity::has_store(&config) {
         format!("{MEMBER_CONFIG} starts a new cluster, so this machine cannot join one")
-    } else if !config.is_encrypted() && identity::stored(&config)?.chain.is_empty() {
+    } else if !config.is_encrypted() && identity::load_certificates(&config)?.chain.is_empty() {
         let message = format!("this machine is member {id} of a cluster without encryption");
         return Err(conflict_error(
             message,
@@ -188,7 +188,7 @@ async fn generate_config(
 
     let (config, text) = config_with_id(FIRST_MEMBER_ID)?;
     // A run that failed half-way has left the certificate, and the id in it.
-    let certificate_subject = Keys::new(identity::stored(&config)?)?
+    let certificate_subject = Keys::new(identity::load_certificates(&config)?)?
         .holder()
         .map(|holder| holder.subject);
     if identity::has_store(&config) || (certificate_subject.is_some() && members_to_join.is_none())
@@ -215,7 +215,7 @@ fn draw_member_id() -> u64 {
 
 impl Member<'_> {
     fn certificates(&self) -> Result<Material, Fault> {
-        identity::stored(&self.config)
+        identity::load_certificates(&self.config)
     }
 
     /// Calls this member with its own certificate, which needs no login.
@@ -229,7 +229,8 @@ impl Member<'_> {
         let certificates = self.certificates()?;
         let has_store = identity::has_store(config);
         let is_certified = !certificates.chain.is_empty()
-            && (has_store || CertificateNames::of(config)?.fit(&certificates));
+            && (has_store
+                || CertificateNames::from_config(config)?.match_certificate(&certificates));
 
         match &self.token {
             Some(token) if !is_certified => token.check().await?,
@@ -323,10 +324,10 @@ impl Role for Member<'_> {
         let Some(token) = &self.token else {
             return Ok(());
         };
-        let names = CertificateNames::of(&self.config)?;
+        let names = CertificateNames::from_config(&self.config)?;
         let subject = Subject::Member(self.config.id);
 
-        let certificates = tls::certify(
+        let certificates = tls::request_certificate(
             Arc::new(Tcp),
             &token.token,
             &subject,
@@ -339,7 +340,7 @@ impl Role for Member<'_> {
 
         let data_dir = &self.config.data_dir;
         create_directory(data_dir, 0o700).map_err(|e| write_error(data_dir, &e))?;
-        identity::store(&self.config, &certificates)
+        identity::save_certificates(&self.config, &certificates)
     }
 
     /// Waits until the member is a voter.

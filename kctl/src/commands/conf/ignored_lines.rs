@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kctl_conf_editor::kong_conf::{KongConf, names_meant, names_without_custom_plugins};
+use kctl_conf_editor::kong_conf::{KongConf, intended_names, names_without_custom_plugins};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -25,12 +25,16 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
     if conf.get(key).is_some() {
         return Ok(());
     }
-    if let Some(line) = kong_conf.ignored().into_iter().find(|line| line.key == key) {
+    if let Some(line) = kong_conf
+        .ignored_settings()
+        .into_iter()
+        .find(|line| line.key == key)
+    {
         let message = format!(
             "Kong ignores `{key}` in line {} of {path}: {}; write `{}`",
-            line.number(),
-            line.why,
-            line.shown()
+            line.line_number(),
+            line.reason,
+            line.masked_line()
         );
         return Err(Fault::new(Code::CONF_KEY_UNKNOWN, message)
             .hint(format!("nothing was changed; kctl conf get --conf {path}"))
@@ -62,19 +66,19 @@ pub fn collect_warnings(conf: &NodeConf, key: &str) -> Vec<String> {
         .iter()
         .map(|list| list.error().message)
         .collect();
-    warnings.extend(kong_conf.ignored().iter().map(|line| {
+    warnings.extend(kong_conf.ignored_settings().iter().map(|line| {
         format!(
             "Kong ignores `{}` in line {}: {}; write `{}`",
             line.key,
-            line.number(),
-            line.why,
-            line.shown()
+            line.line_number(),
+            line.reason,
+            line.masked_line()
         )
     }));
-    warnings.extend(kong_conf.repeated().iter().map(|repeated| {
+    warnings.extend(kong_conf.duplicate_keys().iter().map(|repeated| {
         let key = &repeated.key;
-        let numbers = repeated.numbers();
-        let effective_line = repeated.counts();
+        let numbers = repeated.line_numbers();
+        let effective_line = repeated.effective_line();
         format!(
             "`{key}` is set in lines {numbers}, and only line {effective_line} counts; {}",
             repeated.advice()
@@ -98,13 +102,15 @@ pub fn generated_file_warning(conf: &Path) -> Option<String> {
 /// `custom_plugins`, or if that adds no name.
 fn merge_custom_plugins(kong_conf: &KongConf, key: &str) -> Option<String> {
     let custom = kong_conf.get(CUSTOM_PLUGINS)?;
-    if key == CUSTOM_PLUGINS || kong_conf.reads(CUSTOM_PLUGINS) {
+    if key == CUSTOM_PLUGINS || kong_conf.reads_plugins_from(CUSTOM_PLUGINS) {
         return None;
     }
 
     let plugins = kong_conf.get(key);
     let names = names_without_custom_plugins(plugins.as_deref(), &custom);
     // The default list has one name, `bundled`.
-    let former_count = plugins.as_deref().map_or(1, |list| names_meant(list).len());
+    let former_count = plugins
+        .as_deref()
+        .map_or(1, |list| intended_names(list).len());
     (names.len() > former_count).then(|| names.join(","))
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use kctl_conf_editor::dialect::{Dialect, KongVersion};
-use kctl_conf_editor::kong_conf::names_meant;
+use kctl_conf_editor::kong_conf::intended_names;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{BUNDLED, PluginName, comes_with};
+use kctl_shared::name::{BUNDLED, PluginName, is_bundled_in};
 
 use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
@@ -20,7 +20,7 @@ pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
     };
 
     // The user may have pasted a list such as `a,b`. Then the hint has the corrected command.
-    let intended_names = names_meant(&args.names.join(" "));
+    let intended_names = intended_names(&args.names.join(" "));
     let can_correct =
         !intended_names.is_empty() && intended_names.iter().all(|name| check_name(name).is_ok());
     let hint = if can_correct {
@@ -70,7 +70,7 @@ pub fn ensure_not_only_bundled(
     let bundled_plugins = BUNDLED
         .iter()
         .map(|(name, _)| (*name).to_owned())
-        .filter(|name| comes_with(name, kong_version(args)));
+        .filter(|name| is_bundled_in(name, kong_version(args)));
     let custom_plugins = listed.iter().filter(|name| *name != "bundled").cloned();
     let kept: Vec<String> = bundled_plugins
         .chain(custom_plugins)
@@ -103,7 +103,7 @@ pub fn still_loaded_warnings(
 }
 
 fn is_in_bundled(args: &ConfFileArgs, listed: &[String], name: &str) -> bool {
-    listed.iter().any(|listed| listed == "bundled") && comes_with(name, kong_version(args))
+    listed.iter().any(|listed| listed == "bundled") && is_bundled_in(name, kong_version(args))
 }
 
 /// Major and minor version from `--kong`; without it, those of the newest Kong.
@@ -112,5 +112,7 @@ fn kong_version(args: &ConfFileArgs) -> (u16, u16) {
         .kong
         .as_deref()
         .and_then(|version| KongVersion::parse(version).ok());
-    given_version.unwrap_or(Dialect::default().version).line()
+    given_version
+        .unwrap_or(Dialect::default().version)
+        .major_minor()
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kctl_control_plane::plugin_config::message;
+use kctl_control_plane::plugin_config::to_message;
 use kctl_kong_config::deck::{self, FilePosition, LocatedEntry, PluginRequirement, Source};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
@@ -93,7 +93,7 @@ impl Files {
             configs: document
                 .entries
                 .iter()
-                .map(|located| message(&located.entry))
+                .map(|located| to_message(&located.entry))
                 .collect(),
             delete: Vec::new(),
             prune: args.prune,
@@ -102,7 +102,7 @@ impl Files {
         };
         Ok(Self {
             request,
-            left_alone: document.left_alone,
+            left_alone: document.other_entity_counts,
             plugins: document.plugins,
             outcome: UNCHANGED,
             entries: document.entries,

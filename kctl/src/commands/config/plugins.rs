@@ -109,7 +109,7 @@ fn find_entry<'a>(entries: &[&'a PluginRequirement], package: &Package) -> &'a P
     let by_rock = package.origin.as_ref().and_then(|origin| {
         entries
             .iter()
-            .find(|entry| Requirement::any(&entry.name).accepts(&origin.rock))
+            .find(|entry| Requirement::any(&entry.name).matches_name(&origin.rock))
     });
     by_name.or(by_rock).unwrap_or(&entries[0])
 }

@@ -1,6 +1,6 @@
 //! `kctl config list | get | export`: prints plugin configurations, as a table or as a decK file.
 
-use kctl_control_plane::plugin_config::entry;
+use kctl_control_plane::plugin_config::parse_entry;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -106,7 +106,7 @@ fn table(views: &[ConfigView]) -> Table {
 }
 
 fn describe_scope(config: &PluginConfig) -> String {
-    entry(config)
+    parse_entry(config)
         .map(|entry| entry.scope.describe())
         .unwrap_or_default()
 }
@@ -207,7 +207,7 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
 fn to_deck_file(views: &[ConfigView]) -> String {
     let entries: Vec<_> = views
         .iter()
-        .filter_map(|view| entry(view.config.as_ref()?).ok())
+        .filter_map(|view| parse_entry(view.config.as_ref()?).ok())
         .collect();
     deck::write(&entries, &Default::default())
 }

@@ -71,7 +71,7 @@ impl Session {
     }
 
     pub fn is_logged_in(&self, headers: &HeaderMap, peer: Peer) -> bool {
-        let has_cookie = cookies::named(headers, &self.cookie_name)
+        let has_cookie = cookies::find_all(headers, &self.cookie_name)
             .any(|value| is_same(value, &self.cookie_secret));
         has_cookie && self.owner.get() == Some(&peer)
     }

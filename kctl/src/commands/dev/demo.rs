@@ -33,7 +33,7 @@ const CONFIG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Without `once`, this never returns after the install, so that the user can take over.
 pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
-    health::wait(plan, START_TIMEOUT).await?;
+    health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
 
     let sample = plan.dir.join("sample");
@@ -45,9 +45,9 @@ pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     let path = sample.display().to_string();
     run_kctl(plan, &["plugin", "install", &path, "--all-nodes"]).await?;
 
-    let http = health::http()?;
+    let http = health::http_client()?;
     for node in &plan.nodes {
-        match health::loaded(&http, &node.admin, SAMPLE).await? {
+        match health::loaded_version(&http, &node.admin, SAMPLE).await? {
             Some(version) => eprintln!("✔ {} reports that it runs {SAMPLE} {version}", node.id),
             None => {
                 return Err(not_proven_error(format!(
@@ -68,7 +68,10 @@ pub async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     enable_on_route(plan, &http).await?;
     run_kctl(plan, &["plugin", "remove", SAMPLE, "--all-nodes", "--yes"]).await?;
     for node in &plan.nodes {
-        if health::loaded(&http, &node.admin, SAMPLE).await?.is_some() {
+        if health::loaded_version(&http, &node.admin, SAMPLE)
+            .await?
+            .is_some()
+        {
             return Err(not_proven_error(format!("{} still runs {SAMPLE}", node.id)));
         }
     }

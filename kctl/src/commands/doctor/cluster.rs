@@ -96,20 +96,28 @@ async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Fin
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
     let cluster = query::get_cluster(&ctx.client).await;
     std::iter::once(first)
-        .chain(cluster.iter().flat_map(attention::members).map(to_finding))
+        .chain(
+            cluster
+                .iter()
+                .flat_map(attention::find_member_problems)
+                .map(to_finding),
+        )
         .collect()
 }
 
 /// All problems that the overview shows, the worst first.
 pub fn list_findings(view: &StatusView) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = attention::found(view).into_iter().map(to_finding).collect();
+    let mut findings: Vec<Finding> = attention::find_problems(view)
+        .into_iter()
+        .map(to_finding)
+        .collect();
     findings.sort_by_key(|f| f.severity);
     findings
 }
 
 fn to_finding(item: AttentionItem) -> Finding {
     let AttentionItem {
-        grave,
+        is_error: grave,
         code,
         node,
         subject,
@@ -122,7 +130,7 @@ fn to_finding(item: AttentionItem) -> Finding {
     } else {
         Finding::warning
     };
-    let fix = remedy.on(node.as_deref());
+    let fix = remedy.text_for(node.as_deref());
     Finding {
         node,
         subject,
@@ -147,7 +155,7 @@ fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
         }
     }
     let name_all_nodes = |(first, nodes): (Finding, Vec<&str>)| Finding {
-        node: first.node.as_ref().map(|_| attention::names(&nodes)),
+        node: first.node.as_ref().map(|_| attention::join_names(&nodes)),
         ..first
     };
     groups.into_iter().map(name_all_nodes).collect()

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kctl_doctor::gather::{KongLocation, gather};
 use kctl_doctor::repair::repair;
-use kctl_doctor::{Facts, Finding, Repair, diagnose, passed};
+use kctl_doctor::{Facts, Finding, Repair, diagnose, list_passed_checks};
 use kctl_node_agent::gateway::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
@@ -98,7 +98,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         status: overall_status(&findings),
         conf: location.conf.clone(),
         prefix: facts.prefix.clone(),
-        passed: passed(&facts, &findings),
+        passed: list_passed_checks(&facts, &findings),
         fixed,
         not_fixed,
         findings,
@@ -118,7 +118,7 @@ fn locate_kong(args: &DoctorArgs) -> KongLocation {
         args.admin_cert_file.clone(),
         args.admin_key_file.clone(),
     );
-    let defaults = KongLocation::here(
+    let defaults = KongLocation::detect(
         absolute(&args.conf),
         find_kong_executable(),
         credentials,

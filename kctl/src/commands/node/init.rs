@@ -14,7 +14,7 @@ use std::time::Duration;
 use kctl_doctor::discovery::Installation;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
-use kctl_node_agent::boot_gate::{self, BootGateOptions, NextStep, Obstacle, Prepared};
+use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::config::Config;
 use kctl_node_agent::ledger::Ledger;
@@ -160,7 +160,7 @@ fn conflict_error(message: String, config: &Config) -> Fault {
 
 impl Node {
     fn certificates(&self) -> Result<Material, Fault> {
-        Ok(Certificates::stored(&self.config)?.keys().material())
+        Ok(Certificates::load(&self.config)?.keys().material())
     }
 
     /// Checks the token, and collects what the plan depends on.
@@ -294,10 +294,10 @@ impl Role for Node {
             best_effort: false,
             fallback: None,
             registers: true,
-            then: NextStep::Exits,
+            next_step: NextStep::Exits,
         };
-        match boot_gate::gate(&self.config, &options).await {
-            Ok(Prepared {
+        match boot_gate::prepare_node(&self.config, &options).await {
+            Ok(BootOutcome {
                 sentence,
                 untested: Some(why),
                 ..

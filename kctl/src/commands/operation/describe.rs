@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::attention::names;
-use kctl_shared::evidence::rolled_back;
+use kctl_shared::attention::join_names;
+use kctl_shared::evidence::describe_rollback;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
@@ -45,7 +45,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     if !view.absent.is_empty() {
         out.push_str(&format!(
             "gone or still starting, and not checked: {}\n",
-            names(&view.absent)
+            join_names(&view.absent)
         ));
     }
     out.push_str(&describe_waits(&view.waiting_on, limit));
@@ -77,7 +77,7 @@ fn describe_heading(view: &OperationView) -> String {
         "{} {plugins} {}   {mark} {}\n",
         view.kind, view.version, view.phase
     );
-    if let Some(line) = rolled_back(view) {
+    if let Some(line) = describe_rollback(view) {
         out.push_str(&format!("↺ {line}\n"));
     }
     if !view.id.is_empty() {
@@ -118,7 +118,7 @@ fn describe_nodes(step: &StepView, limit: usize) -> String {
         let failed = if failed.is_empty() {
             String::new()
         } else {
-            format!("; failed: {}", names(&failed))
+            format!("; failed: {}", join_names(&failed))
         };
         parts.push(count_states(nodes.iter().map(|node| node.status.as_str())) + &failed);
     }
@@ -157,6 +157,6 @@ fn describe_waits(waits: &[WaitingOn], limit: usize) -> String {
     }
     reasons
         .values()
-        .map(|(first, nodes)| line(&names(nodes), first))
+        .map(|(first, nodes)| line(&join_names(nodes), first))
         .collect()
 }

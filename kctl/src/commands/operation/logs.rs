@@ -9,7 +9,7 @@ use crate::output::{Table, build_table, format_time, or_dash};
 
 pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
-    let mut lines = operation_log::of(&views);
+    let mut lines = operation_log::collect_lines(&views);
     lines.retain(|line| node.is_none_or(|n| line.node == n));
     ctx.printer
         .print_list(&lines, |line| line.what.clone(), |_| table(&lines))

@@ -116,7 +116,7 @@ fn print_plan(
                     continue;
                 };
                 if let Some(preview) = &part.preview {
-                    text += &preview::plan(preview);
+                    text += &preview::describe_removal(preview);
                 }
                 text += &operation::describe(&ctx.printer, view);
                 text += &summary::indent_note(&part.note);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence;
 use kctl_shared::fault::Fault;
@@ -187,7 +187,7 @@ pub async fn follow_rollback(
     .await?;
     let is_restored = view.phase == Phase::Aborted
         || view.phase == Phase::Compensated
-        || evidence::rolled_back(&view).is_some();
+        || evidence::describe_rollback(&view).is_some();
     if is_restored && view.refused.is_empty() {
         return ctx
             .printer
@@ -242,6 +242,6 @@ pub async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[Operati
         }
     }
     for (message, nodes) in nodes_by_warning {
-        note!("▲ {}: {message}", names(&nodes));
+        note!("▲ {}: {message}", join_names(&nodes));
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::OperationKind;
@@ -90,7 +90,7 @@ async fn install_on_more_nodes(
             let line = || {
                 format!(
                     "✔ {} has {} already; nothing to do.\n",
-                    names(&nodes),
+                    join_names(&nodes),
                     plugin.name
                 )
             };

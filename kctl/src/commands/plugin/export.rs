@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_package::{KnownKong, LoadedPackage, Package};
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -114,7 +114,7 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
             signatures.insert(signature);
         }
         releases.push(Release {
-            set_nginx: !loaded.package.nginx()?.is_empty(),
+            set_nginx: !loaded.package.nginx_settings()?.is_empty(),
             loaded,
             signatures,
         });
@@ -171,7 +171,7 @@ async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<
         eprintln!(
             "▲ {} is installed only on {}",
             plugin.name,
-            names(&plugin.target_nodes)
+            join_names(&plugin.target_nodes)
         );
     }
 
@@ -196,7 +196,7 @@ fn warn_of_unmanaged_plugins(nodes: &[NodeView]) {
     if !unmanaged.is_empty() {
         eprintln!(
             "▲ left out   {}, which kctl does not manage; Kong needs them in KONG_PLUGINS too",
-            names(&Vec::from_iter(unmanaged))
+            join_names(&Vec::from_iter(unmanaged))
         );
     }
 }

@@ -50,7 +50,7 @@ pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
     let keys = KeygenOutput {
         secret_key,
         public_key_file,
-        public_key: signature::public_key(&public)?,
+        public_key: signature::parse_public_key(&public)?,
     };
     printer.print_value(&keys, &keys.public_key, || {
         format!(

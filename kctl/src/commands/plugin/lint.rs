@@ -4,7 +4,9 @@
 
 pub mod installed;
 
-use kctl_package::{LoadOptions, LoadedPackage, OtherRelease, Package, clashes, plugin_name};
+use kctl_package::{
+    LoadOptions, LoadedPackage, OtherRelease, Package, find_clashes, parse_plugin_name,
+};
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -51,7 +53,9 @@ pub async fn run(
     let reports: Vec<LintReport> = plugins
         .into_iter()
         .map(|LintedPlugin { report, package }| match package {
-            Some(package) => report.with_clashes(&clashes(&package, &others), &args.judge.policy),
+            Some(package) => {
+                report.with_clashes(&find_clashes(&package, &others), &args.judge.policy)
+            }
             None => report,
         })
         .collect();
@@ -99,7 +103,7 @@ impl SourceLinter<'_> {
     }
 
     fn lint_by_name(&self, name: &str) -> Outcome<LintedPlugin> {
-        let result = plugin_name(name).and_then(|name| {
+        let result = parse_plugin_name(name).and_then(|name| {
             let options = LoadOptions {
                 name: Some(name),
                 ..self.options.clone()

@@ -81,7 +81,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
 
     let mut contents_by_path = vec![(
         format!("{}.rockspec", rock::stem(&package)),
-        rock::rockspec(&package),
+        rock::write_rockspec(&package),
     )];
     contents_by_path
         .extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));

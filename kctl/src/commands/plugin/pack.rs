@@ -68,15 +68,15 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
 pub fn to_file(package: &Package, format: PackFormat) -> Result<(Vec<u8>, PathBuf), Fault> {
     let (bytes, name) = match (package.runtime(), format) {
         (Runtime::Go, _) => (
-            go::archive(package),
+            go::write_archive(package),
             format!("{}.tar.gz", go::stem(package)),
         ),
         (Runtime::Lua, PackFormat::Rock) => (
-            rock::rock(package),
+            rock::write_rock(package),
             format!("{}.all.rock", rock::stem(package)),
         ),
         (Runtime::Lua, PackFormat::TarGz) => (
-            rock::archive(package),
+            rock::write_archive(package),
             format!("{}.tar.gz", rock::stem(package)),
         ),
     };
@@ -101,7 +101,7 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
             .collect(),
         left_out: package.left_out.clone(),
         nginx: package
-            .nginx()
+            .nginx_settings()
             .unwrap_or_default()
             .iter()
             .map(ToString::to_string)

@@ -3,8 +3,8 @@
 //! It downloads each release from the source group, warns if it does not run well there, and then
 //! takes the steps of [`super::install`] for the target group.
 
-use kctl_package::{Package, shadows};
-use kctl_shared::attention::names;
+use kctl_package::{Package, find_shadowed_kong};
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::Phase;
@@ -177,7 +177,7 @@ async fn check_source_group(ctx: &CommandContext, source: &PluginView) -> Outcom
         let nodes: Vec<_> = nodes_with_errors.iter().map(|node| &node.id).collect();
         warnings.push(format!(
             "{name} throws errors in {group}, on {}: kctl status",
-            names(&nodes)
+            join_names(&nodes)
         ));
     }
     Ok(warnings)
@@ -194,7 +194,7 @@ async fn find_shadowed_modules(
     let warning = |path: &String| {
         Some(format!(
             "{path} replaces a module of {}, as it does in {group}",
-            shadows(path, &kongs)?
+            find_shadowed_kong(path, &kongs)?
         ))
     };
     Ok(paths.filter_map(warning).collect())

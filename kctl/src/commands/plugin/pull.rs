@@ -89,7 +89,7 @@ fn find_install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> 
     let allow_shadow = package
         .extras
         .iter()
-        .any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));
+        .any(|extra| KnownKong::any_version_has(&module_name(&extra.entry.path)));
     let mut load_options = LoadOptions {
         allow_shadow,
         ..LoadOptions::default()

@@ -153,7 +153,7 @@ fn print_dry_run(
     ctx.printer
         .print_value(&output, &format!("plugin/{}", preview.plugin), || {
             let steps = operation.map(|view| operation::describe(&ctx.printer, view));
-            preview::plan(preview) + &steps.unwrap_or_default()
+            preview::describe_removal(preview) + &steps.unwrap_or_default()
         })
 }
 
@@ -164,7 +164,7 @@ async fn confirm(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveS
             .client
             .unary(PluginApi::preview_remove, request.clone())
             .await?;
-        write!(io::stderr(), "{}", preview::plan(&preview))?;
+        write!(io::stderr(), "{}", preview::describe_removal(&preview))?;
         if step != RemoveStep::Purge {
             writeln!(
                 io::stderr(),

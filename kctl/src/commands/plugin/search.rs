@@ -32,7 +32,8 @@ pub async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
 
     if matches.is_empty() && printer.is_table() {
         let word = pattern.full_name();
-        let suggestions = Manifest::near(servers.names(&pattern).into_iter(), &pattern.name);
+        let suggestions =
+            Manifest::suggest_names(servers.names(&pattern).into_iter(), &pattern.name);
         let suggestions = if suggestions.is_empty() {
             String::new()
         } else {

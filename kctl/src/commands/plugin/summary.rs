@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::operation::{NodeResult, OperationKind, StepKind, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::OperationView;
@@ -110,7 +110,7 @@ pub fn describe_skipped_checks(view: &OperationView) -> String {
         );
     }
     if !view.absent.is_empty() {
-        let nodes = names(&view.absent);
+        let nodes = join_names(&view.absent);
         lines += &indent_note(&format!(
             "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
         ));

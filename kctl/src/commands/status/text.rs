@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::{self, UnmanagedPlugin, names};
+use kctl_shared::attention::{self, UnmanagedPlugin, join_names};
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
@@ -32,12 +32,12 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     }
 
     out.push_str(&describe_fallbacks(&view.nodes));
-    let unmanaged = attention::by_hand(view);
+    let unmanaged = attention::unmanaged_lua_plugins(view);
     if !unmanaged.is_empty() {
         out.push_str("\nINSTALLED BY HAND\n");
         out.extend(unmanaged.into_iter().map(describe_unmanaged));
     }
-    let external = attention::external(view);
+    let external = attention::external_plugins(view);
     if !external.is_empty() {
         out.push_str("\nEXTERNAL PLUGINS\n");
         out.extend(external.into_iter().map(|mut plugin| {
@@ -83,12 +83,12 @@ fn describe_problems(problems: &[AttentionView], limit: usize) -> String {
 }
 
 fn describe_problem(item: &AttentionView, limit: usize) -> String {
-    let mark = if item.is_grave() { "✖" } else { "▲" };
+    let mark = if item.is_error() { "✖" } else { "▲" };
     let nodes = sort_naturally(&item.nodes, |node| node);
     let subject = if nodes.is_empty() {
         String::new()
     } else {
-        format!("{}: ", names(&nodes))
+        format!("{}: ", join_names(&nodes))
     };
 
     // A command with only some of the names would look complete, so it gets none.
@@ -158,7 +158,7 @@ fn rank_exceptions<'a>(
     let mut ranks = BTreeMap::new();
     for problem in problems {
         let count = node_count_by_code[problem.code.as_str()];
-        let rank = if problem.is_grave() {
+        let rank = if problem.is_error() {
             Rank::Error(count)
         } else {
             Rank::Warning(count)
@@ -207,7 +207,7 @@ fn describe_fallbacks(nodes: &[NodeView]) -> String {
     }
     let lines = nodes_by_message
         .iter()
-        .map(|(message, nodes)| format!("{}: {message}", names(nodes)));
+        .map(|(message, nodes)| format!("{}: {message}", join_names(nodes)));
     "\nSTARTED WITHOUT MEMBERS\n".to_owned() + &prefix_lines("  · ", lines)
 }
 
@@ -215,7 +215,7 @@ fn describe_unmanaged(mut plugin: UnmanagedPlugin<'_>) -> String {
     format!(
         "  ? {}   let kctl manage it: {}\n",
         describe_versions_and_nodes(&mut plugin),
-        plugin.adopt()
+        plugin.adopt_command()
     )
 }
 
@@ -232,7 +232,7 @@ fn describe_versions_and_nodes(plugin: &mut UnmanagedPlugin<'_>) -> String {
     format!(
         "{} on {}; loaded on {}/{}",
         release.trim_end(),
-        plugin.places(),
+        plugin.node_names(),
         plugin.loaded,
         plugin.nodes.len()
     )

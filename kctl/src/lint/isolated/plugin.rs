@@ -194,7 +194,7 @@ fn add_facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     let known = job.known.clone();
     host.set(
         "provides",
-        lua.create_function(move |_, name: String| Ok(known.has(&name)))?,
+        lua.create_function(move |_, name: String| Ok(known.has_module(&name)))?,
     )?;
     let known = job.known.clone();
     host.set(

@@ -18,7 +18,7 @@ impl Sources<'_> {
             None => module.starts_with("kong."),
         };
         belongs_to_kong
-            && !self.job.known.has(module)
+            && !self.job.known.has_module(module)
             && self.find_file(module).is_none()
             && self.job.beside.iter().all(|(beside, _)| beside != module)
     }
@@ -98,7 +98,7 @@ impl Sources<'_> {
     /// Whether the file can choose between the module and its replacement in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
         let replaces =
-            |other: &str| self.job.known.has(other) && KnownKong::succeeds(other, module);
+            |other: &str| self.job.known.has_module(other) && KnownKong::may_replace(other, module);
         (require.optional || require.conditional) && file.modules().any(replaces)
     }
 
@@ -109,7 +109,7 @@ impl Sources<'_> {
         let mut findings = Vec::new();
         for file in self.scans.keys() {
             let module = module_name(file);
-            let belongs_to_kong = self.job.known.has(&module);
+            let belongs_to_kong = self.job.known.has_module(&module);
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
             if belongs_to_kong
                 && !module.starts_with(&self.module_prefix())

@@ -64,9 +64,9 @@ fn versions_map_to_their_features() {
         ("3.9.1", "plugins", Reload, ParseAndBoot, kong_env),
     ] {
         let dialect = dialect_of(answer);
-        assert_eq!(dialect.key(), key, "{answer}");
-        assert_eq!(dialect.takes, reload_method, "{answer}");
-        assert_eq!(dialect.trials, preflight, "{answer}");
-        assert_eq!(dialect.prepared, prepared_file, "{answer}");
+        assert_eq!(dialect.plugins_key(), key, "{answer}");
+        assert_eq!(dialect.reload_method, reload_method, "{answer}");
+        assert_eq!(dialect.preflight_support, preflight, "{answer}");
+        assert_eq!(dialect.prepared_file, prepared_file, "{answer}");
     }
 }

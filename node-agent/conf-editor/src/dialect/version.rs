@@ -32,8 +32,7 @@ impl KongVersion {
     }
 
     /// Major and minor number.
-    // RENAME: major_minor
-    pub const fn line(self) -> (u16, u16) {
+    pub const fn major_minor(self) -> (u16, u16) {
         (self.major, self.minor)
     }
 

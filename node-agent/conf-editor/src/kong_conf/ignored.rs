@@ -19,28 +19,24 @@ pub struct IgnoredSetting {
     pub key: String,
     pub value: String,
     /// What is wrong with the line.
-    // RENAME: reason
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 impl IgnoredSetting {
     /// The number of its first line.
-    // RENAME: line_number
-    pub fn number(&self) -> usize {
+    pub fn line_number(&self) -> usize {
         self.lines.first().copied().unwrap_or_default()
     }
 
     /// The corrected line, which Kong reads.
-    // RENAME: corrected_line
-    pub fn line(&self) -> String {
+    pub fn corrected_line(&self) -> String {
         format!("{} = {}", self.key, self.value)
     }
 
     /// The corrected line for display. It hides the value, which may be a secret, unless it is a list of plugins.
-    // RENAME: masked_line
-    pub fn shown(&self) -> String {
+    pub fn masked_line(&self) -> String {
         if [PLUGINS, CUSTOM].contains(&self.key.as_str()) {
-            self.line()
+            self.corrected_line()
         } else {
             format!("{} = …", self.key)
         }
@@ -55,8 +51,7 @@ struct TextLine {
 
 impl KongConf {
     /// Settings at the top level without a `=` behind the key, or with a key in another spelling.
-    // RENAME: ignored_settings
-    pub fn ignored(&self) -> Vec<IgnoredSetting> {
+    pub fn ignored_settings(&self) -> Vec<IgnoredSetting> {
         let (lines, _) = grammar::lines(&self.text);
         let top_level: Vec<TextLine> = lines
             .iter()
@@ -77,7 +72,7 @@ impl KongConf {
                 add_yaml_items(&mut setting, &top_level[index + 1..]);
             }
             if [PLUGINS, CUSTOM].contains(&setting.key.as_str()) {
-                setting.value = names::names_meant(&setting.value).join(",");
+                setting.value = names::intended_names(&setting.value).join(",");
             }
             settings.push(setting);
         }
@@ -133,7 +128,7 @@ fn parse_intended_setting(line: &str) -> Option<IgnoredSetting> {
         lines: Vec::new(),
         key: key.to_owned(),
         value: value[..end].trim().to_owned(),
-        why,
+        reason: why,
     })
 }
 
@@ -183,7 +178,7 @@ mod tests {
     use super::*;
 
     fn find_ignored(text: &str) -> Vec<IgnoredSetting> {
-        KongConf::parse(text.as_bytes()).unwrap().ignored()
+        KongConf::parse(text.as_bytes()).unwrap().ignored_settings()
     }
 
     #[test]

@@ -13,15 +13,14 @@ const ZERO_IMBALANCE: usize = 8;
 
 /// What a file is instead of a kong.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: WrongFileKind
-pub enum NoKongConf {
+pub enum WrongFileKind {
     /// UTF-16 text, with `iconv`'s name for the encoding.
     Utf16(&'static str),
     /// Directives of nginx. Kong writes such files itself, from kong.conf.
     Nginx,
 }
 
-impl NoKongConf {
+impl WrongFileKind {
     pub fn of(text: &[u8]) -> Option<Self> {
         detect_utf16(text)
             .map(Self::Utf16)
@@ -126,8 +125,8 @@ mod tests {
             (little_endian("plugins=a"), "UTF-16LE"),
         ] {
             assert_eq!(
-                NoKongConf::of(&text),
-                Some(NoKongConf::Utf16(encoding)),
+                WrongFileKind::of(&text),
+                Some(WrongFileKind::Utf16(encoding)),
                 "{text:?}"
             );
         }
@@ -138,7 +137,7 @@ mod tests {
             b"",
             b"\0",
         ] {
-            assert_eq!(NoKongConf::of(text), None, "{text:?}");
+            assert_eq!(WrongFileKind::of(text), None, "{text:?}");
         }
     }
 
@@ -153,8 +152,8 @@ mod tests {
             "upstream backend {\n  server 127.0.0.1:9000;\n}\nlocation = /status {\n  return 200;\n}\n",
         ] {
             assert_eq!(
-                NoKongConf::of(text.as_bytes()),
-                Some(NoKongConf::Nginx),
+                WrongFileKind::of(text.as_bytes()),
+                Some(WrongFileKind::Nginx),
                 "{text}"
             );
         }
@@ -167,7 +166,7 @@ mod tests {
             "# only comments;\n",
             "database = off\nserver {\n  listen 80;\n  server_name x;\n}\nprefix = /x\n",
         ] {
-            assert_eq!(NoKongConf::of(text.as_bytes()), None, "{text}");
+            assert_eq!(WrongFileKind::of(text.as_bytes()), None, "{text}");
         }
     }
 }

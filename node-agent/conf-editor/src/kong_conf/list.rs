@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::names::{find_wrong_name, is_quote, names_meant};
+use super::names::{find_wrong_name, intended_names, is_quote};
 use super::style::PLUGINS;
 use super::{KongConf, grammar};
 
@@ -47,7 +47,7 @@ impl KongConf {
         };
 
         let lines = entry.line.numbers.clone().chain(lost_lines).collect();
-        let mut names = names_meant(&format!("{value} {lost_text}"));
+        let mut names = intended_names(&format!("{value} {lost_text}"));
         if names.is_empty() && key == PLUGINS {
             names.push("bundled".into());
         }
@@ -100,8 +100,7 @@ fn looks_unfinished(list: &str) -> bool {
 
 impl MisreadList {
     /// The corrected line.
-    // RENAME: corrected_line
-    pub fn line(&self) -> String {
+    pub fn corrected_line(&self) -> String {
         format!("{} = {}", self.key, self.names.join(","))
     }
 
@@ -118,8 +117,7 @@ impl MisreadList {
     }
 
     /// How Kong misreads the list, as a sentence.
-    // RENAME: explanation
-    pub fn why(&self) -> String {
+    pub fn explanation(&self) -> String {
         let key = self.key;
         let line = self.lines.first().copied().unwrap_or_default();
         match &self.wrong_name {
@@ -147,7 +145,7 @@ impl MisreadList {
     pub fn error(&self) -> Failure {
         Failure::new(
             self.code(),
-            format!("{}; write `{}`", self.why(), self.line()),
+            format!("{}; write `{}`", self.explanation(), self.corrected_line()),
         )
     }
 }
@@ -248,9 +246,16 @@ mod tests {
         ] {
             let found = read(text).unwrap();
             assert_eq!(found.error().code, code, "{text}");
-            assert_eq!(found.line(), format!("plugins = {line}"), "{text}");
+            assert_eq!(
+                found.corrected_line(),
+                format!("plugins = {line}"),
+                "{text}"
+            );
             assert_eq!(found.lines, lines, "{text}");
-            assert!(found.error().message.contains(&found.line()), "{text}");
+            assert!(
+                found.error().message.contains(&found.corrected_line()),
+                "{text}"
+            );
         }
     }
 

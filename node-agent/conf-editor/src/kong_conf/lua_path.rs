@@ -65,8 +65,7 @@ impl ManagedLuaPath {
     }
 
     /// A Lua path without our entries.
-    // RENAME: strip_from
-    pub fn without(&self, lua_path: &str) -> String {
+    pub fn strip_from(&self, lua_path: &str) -> String {
         lua_path
             .split(';')
             .filter(|entry| self.link_dir_of(entry).is_none())
@@ -136,7 +135,7 @@ pub(super) fn edit(
     // Delete a line that kctl has added, once it says no more than Kong's default.
     if new_entries.is_empty()
         && conf.is_marked(entry)
-        && managed_path.without(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
+        && managed_path.strip_from(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
     {
         return Ok(conf.without_line(entry));
     }

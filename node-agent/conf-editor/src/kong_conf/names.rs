@@ -14,8 +14,7 @@ const DASHES: [char; 6] = [
 ];
 
 /// The names in a list, however they are separated, quoted or bracketed; each once, in order.
-// RENAME: intended_names
-pub fn names_meant(list: &str) -> Vec<String> {
+pub fn intended_names(list: &str) -> Vec<String> {
     let plain: String = list
         .chars()
         .filter(|c| !INVISIBLE.contains(c))
@@ -34,8 +33,8 @@ pub fn names_meant(list: &str) -> Vec<String> {
 /// The names that `plugins` needs to load what `custom_plugins` loaded before Kong 0.14: that key only ever added names
 /// to the plugins that come with Kong. `plugins` is the value of a `plugins` line in the same file.
 pub fn names_without_custom_plugins(plugins: Option<&str>, custom_plugins: &str) -> Vec<String> {
-    let mut names = plugins.map_or_else(|| vec!["bundled".to_owned()], names_meant);
-    for name in names_meant(custom_plugins) {
+    let mut names = plugins.map_or_else(|| vec!["bundled".to_owned()], intended_names);
+    for name in intended_names(custom_plugins) {
         if !names.contains(&name) {
             names.push(name);
         }
@@ -100,9 +99,9 @@ mod tests {
             "\u{201c}bundled\u{201d},\u{201c}my-auth\u{201d}",
             "bundled,my-auth,bundled,",
         ] {
-            assert_eq!(names_meant(list), ["bundled", "my-auth"], "{list:?}");
+            assert_eq!(intended_names(list), ["bundled", "my-auth"], "{list:?}");
         }
-        assert!(names_meant(" , ").is_empty());
+        assert!(intended_names(" , ").is_empty());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
-use kctl_shared::nginx::{NginxSetting, contradiction, settings_of};
+use kctl_shared::nginx::{NginxSetting, find_contradiction, split_settings};
 use kctl_shared::spec::Failure;
 
 use super::grammar::{self, Entry};
@@ -59,7 +59,7 @@ fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
 
 /// Whether `entry` is a line for nginx that kctl has added.
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
-    let is_nginx_key = !settings_of(&entry.key, "x").is_empty();
+    let is_nginx_key = !split_settings(&entry.key, "x").is_empty();
     is_nginx_key && conf.is_marked(entry)
 }
 
@@ -94,7 +94,7 @@ fn trimmed_value(entry: &Entry) -> String {
 }
 
 fn settings_in(entry: &Entry) -> BTreeSet<NginxSetting> {
-    settings_of(&entry.key, &String::from_utf8_lossy(&entry.value))
+    split_settings(&entry.key, &String::from_utf8_lossy(&entry.value))
 }
 
 fn keys(conf: &KongConf) -> BTreeSet<&str> {
@@ -121,7 +121,7 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
             return Err(Failure::new(Code::NGINX_CONFLICT, message));
         }
     }
-    if let Some((one, other)) = contradiction(wanted.iter()) {
+    if let Some((one, other)) = find_contradiction(wanted.iter()) {
         let message =
             format!("two plugins of this node contradict each other: `{one}` and `{other}`");
         return Err(Failure::new(Code::NGINX_CONFLICT, message));

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kctl_shared::nginx::{NginxSetting, contradiction, settings_of};
+use kctl_shared::nginx::{NginxSetting, find_contradiction, split_settings};
 
 use super::style::{CUSTOM, PLUGINS};
-use super::{KongConf, names_meant, nginx};
+use super::{KongConf, intended_names, nginx};
 
 /// A line that sets a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,7 @@ pub struct DuplicateKey {
 impl KongConf {
     /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because they repeat the user's
     /// line above them.
-    // RENAME: duplicate_keys
-    pub fn repeated(&self) -> Vec<DuplicateKey> {
+    pub fn duplicate_keys(&self) -> Vec<DuplicateKey> {
         let mut keys: Vec<DuplicateKey> = Vec::new();
         let mut index_by_key: BTreeMap<&str, usize> = BTreeMap::new();
         for entry in self
@@ -58,8 +57,7 @@ impl KongConf {
 
 impl DuplicateKey {
     /// Numbers of the lines, such as `3, 7`.
-    // RENAME: line_numbers
-    pub fn numbers(&self) -> String {
+    pub fn line_numbers(&self) -> String {
         self.settings
             .iter()
             .map(|setting| setting.lines.start.to_string())
@@ -68,8 +66,7 @@ impl DuplicateKey {
     }
 
     /// The number of the line in effect.
-    // RENAME: effective_line
-    pub fn counts(&self) -> usize {
+    pub fn effective_line(&self) -> usize {
         self.settings
             .last()
             .map_or(0, |setting| setting.lines.start)
@@ -78,7 +75,7 @@ impl DuplicateKey {
     /// How to fix it. Shows one line that combines all of them, where that is possible.
     pub fn advice(&self) -> String {
         let key = &self.key;
-        match self.joined() {
+        match self.merged_value() {
             Some(value) if self.settings.last().is_some_and(|last| last.value == value) => {
                 "delete the earlier lines".into()
             }
@@ -93,8 +90,7 @@ impl DuplicateKey {
     }
 
     /// One value that combines all lines, if the key allows it.
-    // RENAME: merged_value
-    pub fn joined(&self) -> Option<String> {
+    pub fn merged_value(&self) -> Option<String> {
         let values: Vec<&str> = self
             .settings
             .iter()
@@ -114,8 +110,8 @@ impl DuplicateKey {
 
 /// The last list, followed by the names that only the others have.
 fn merge_names(values: &[&str]) -> String {
-    let all = names_meant(&values.iter().rev().copied().collect::<Vec<_>>().join(","));
-    let in_effect = names_meant(values.last().copied().unwrap_or_default());
+    let all = intended_names(&values.iter().rev().copied().collect::<Vec<_>>().join(","));
+    let in_effect = intended_names(values.last().copied().unwrap_or_default());
     if all.len() == in_effect.len() {
         values.last().copied().unwrap_or_default().to_owned()
     } else {
@@ -148,7 +144,7 @@ fn merge_paths(values: &[&str]) -> String {
 /// directives.
 fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     let mut all: Vec<NginxSetting> = Vec::new();
-    for setting in values.iter().flat_map(|value| settings_of(key, value)) {
+    for setting in values.iter().flat_map(|value| split_settings(key, value)) {
         if !all.contains(&setting) {
             all.push(setting);
         }
@@ -156,7 +152,7 @@ fn merge_directives(key: &str, values: &[&str]) -> Option<String> {
     let can_merge = all
         .iter()
         .all(|setting| setting.key == key && setting.is_repeatable())
-        && contradiction(&all).is_none();
+        && find_contradiction(&all).is_none();
     if !can_merge {
         return None;
     }
@@ -200,9 +196,9 @@ mod tests {
                 Some("/b/?.lua;/a/?.lua"),
             ),
         ] {
-            let found = KongConf::parse(text.as_bytes()).unwrap().repeated();
+            let found = KongConf::parse(text.as_bytes()).unwrap().duplicate_keys();
             assert_eq!(found.len(), 1, "{text}");
-            assert_eq!(found[0].joined().as_deref(), joined, "{text}");
+            assert_eq!(found[0].merged_value().as_deref(), joined, "{text}");
         }
     }
 
@@ -215,7 +211,7 @@ mod tests {
             "nginx_http_lua_shared_dict = a 1m\nnginx_http_lua_shared_dict = a 1m; lua_shared_dict b 1m # added by kctl",
         ] {
             assert_eq!(
-                KongConf::parse(text.as_bytes()).unwrap().repeated(),
+                KongConf::parse(text.as_bytes()).unwrap().duplicate_keys(),
                 [],
                 "{text}"
             );
@@ -226,9 +222,9 @@ mod tests {
     fn line_numbers_count_comments_and_continuations() {
         let found = KongConf::parse(b"# c\na = 1,\\\n  2\n\na = 3\n")
             .unwrap()
-            .repeated();
-        assert_eq!(found[0].numbers(), "2, 5");
-        assert_eq!(found[0].counts(), 5);
+            .duplicate_keys();
+        assert_eq!(found[0].line_numbers(), "2, 5");
+        assert_eq!(found[0].effective_line(), 5);
         assert_eq!(found[0].settings[0].lines, 2..4);
     }
 }

@@ -94,7 +94,7 @@ pub fn edit(
     Ok(format!(
         "{}{entries}{}{}",
         &text[..range.start],
-        managed_path.without(old),
+        managed_path.strip_from(old),
         &text[range.end..]
     ))
 }

@@ -89,8 +89,15 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
         .repair_with_consent(Repair::Lines(
             headers.iter().map(|line| (line.number, None)).collect(),
         ));
-    for line in hidden_lines.iter().filter(|line| line.key == facts.key()) {
-        finding = finding.detail(format!("this includes `{} = {}`", facts.key(), line.value));
+    for line in hidden_lines
+        .iter()
+        .filter(|line| line.key == facts.plugins_key())
+    {
+        finding = finding.detail(format!(
+            "this includes `{} = {}`",
+            facts.plugins_key(),
+            line.value
+        ));
     }
     Some(finding)
 }
@@ -101,7 +108,7 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let reported_lines: Vec<usize> = conf
         .text
         .iter()
-        .flat_map(KongConf::ignored)
+        .flat_map(KongConf::ignored_settings)
         .flat_map(|ignored| ignored.lines)
         .collect();
     let lines = conf
@@ -111,9 +118,9 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 
     let Some(known_keys) = facts.rendered().map(|r| &r.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
-        let similar_lines = lines.filter(|line| distance(&line.key, facts.key()) == 1);
+        let similar_lines = lines.filter(|line| distance(&line.key, facts.plugins_key()) == 1);
         return similar_lines
-            .map(|line| report_unknown_key(facts, conf, line, Some(facts.key().into())))
+            .map(|line| report_unknown_key(facts, conf, line, Some(facts.plugins_key().into())))
             .collect();
     };
 
@@ -143,7 +150,7 @@ fn guess_intended_key(
     let candidates = known_keys
         .iter()
         .map(String::as_str)
-        .chain([facts.key(), "lua_package_path"]);
+        .chain([facts.plugins_key(), "lua_package_path"]);
     let closest = candidates
         .map(|key| (distance(written, key), key))
         .filter(|(typos, key)| *typos <= MAX_TYPOS && *typos * CHARS_PER_TYPO <= key.len())
@@ -151,7 +158,7 @@ fn guess_intended_key(
     match closest {
         Some((_, key)) => Some(key.to_owned()),
         // Older versions of Kong listed the plugins under this key.
-        None if written == "custom_plugins" => Some(facts.key().into()),
+        None if written == "custom_plugins" => Some(facts.plugins_key().into()),
         None => None,
     }
 }
@@ -175,7 +182,7 @@ fn report_unknown_key(
         line.key, line.number
     );
     // A value may be a secret, unless it is the list of plugins.
-    let shown_value = if intended_key.as_deref() == Some(facts.key()) {
+    let shown_value = if intended_key.as_deref() == Some(facts.plugins_key()) {
         &line.value
     } else {
         "…"
@@ -186,7 +193,7 @@ fn report_unknown_key(
     let Some(intended_key) = intended_key else {
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
-    if intended_key == facts.key() {
+    if intended_key == facts.plugins_key() {
         return super::wrong_list_key::with_correction(facts, conf, line, finding);
     }
     let repair = Repair::replace_line(line.number, format!("{intended_key} = {}", line.value));
@@ -207,13 +214,13 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
     if conf.unmanaged.is_some() {
         return None;
     }
-    let line = conf.line(facts.key())?;
+    let line = conf.line(facts.plugins_key())?;
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
         return Some(ignored_lines::report_misread_list(facts, conf, &list));
     }
 
     // An empty list is fine where Kong adds it to its bundled plugins.
-    if facts.key() != "plugins" {
+    if facts.plugins_key() != "plugins" {
         return None;
     }
 
@@ -225,7 +232,7 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
                 .in_use()
                 .into_iter()
                 .flatten()
-                .filter(|name| !facts.dialect.has(name))
+                .filter(|name| !facts.dialect.bundles(name))
                 .cloned(),
         );
         let text = format!("plugins = {}", names.join(","));

@@ -49,7 +49,7 @@ fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
 
 /// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
 fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
-    let (Some(_), Some(error)) = (facts.rendered(), &facts.prepared()?.refused) else {
+    let (Some(_), Some(error)) = (facts.rendered(), &facts.prepared()?.render_error) else {
         return None;
     };
     let message =
@@ -158,7 +158,7 @@ fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
         if difference.plugins {
             finding = finding.detail(format!(
                 "the file has `{} = {}`, but Kong uses `{}`",
-                facts.key(),
+                facts.plugins_key(),
                 conf.names.join(","),
                 prepared.names.join(",")
             ));
@@ -202,7 +202,7 @@ fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
 
 /// Finds entries of Kong's Lua path that came from the `LUA_PATH` of a shell.
 fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
-    let leaked_path = facts.prepared()?.leaked.join(";");
+    let leaked_path = facts.prepared()?.leaked_lua_path.join(";");
     if leaked_path.is_empty() {
         return None;
     }
@@ -246,7 +246,7 @@ fn find_plugin_on_leaked_path<'a>(
     leaked_path: &str,
 ) -> Option<(&'a str, String)> {
     let missing_plugins = facts
-        .refused
+        .load_failures
         .iter()
         .flatten()
         .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER);
@@ -269,7 +269,7 @@ fn find_plugin_on_leaked_path<'a>(
 /// Finds a configuration that was prepared but never reloaded.
 fn check_reloaded(facts: &Facts) -> Option<Finding> {
     let prepared = facts.prepared()?;
-    if !facts.is_running() || facts.log.refused.is_some() {
+    if !facts.is_running() || facts.log.reload_error.is_some() {
         return None;
     }
     // Without an answer of the Admin API, the age of the workers has to do.
@@ -303,7 +303,7 @@ fn compare_running_with_prepared(facts: &Facts) -> Option<bool> {
     }
 
     let has_other_plugins = running_names.is_some_and(|names| {
-        facts.dialect.expanded(&names) != facts.dialect.expanded(&prepared.names)
+        facts.dialect.expand_bundled(&names) != facts.dialect.expand_bundled(&prepared.names)
     });
     Some(has_other_plugins || running_path.is_some_and(|path| *path != prepared.lua_path))
 }

@@ -46,12 +46,12 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
             ))
             .fix(format!(
                 "restore the target, or remove the link and remove {name} from `{}`",
-                facts.key()
+                facts.plugins_key()
             )),
         );
     }
 
-    if !files.closed.is_empty() {
+    if !files.unreadable.is_empty() {
         findings.push(report_unreadable(facts, name, files));
     }
     if let Some(why) = &files.changed {
@@ -76,7 +76,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
 
 fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding {
     let paths = files
-        .closed
+        .unreadable
         .iter()
         .map(|path| path.display().to_string())
         .collect::<Vec<_>>();
@@ -102,14 +102,14 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
 
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
     let is_inside_tree = files
-        .closed
+        .unreadable
         .iter()
         .all(|path| roots.iter().any(|root| path.starts_with(root)));
     let is_in_home = files
-        .closed
+        .unreadable
         .iter()
         .any(|path| path.starts_with("/root") || path.starts_with("/home"));
-    let repair = Repair::Readable(files.closed.clone());
+    let repair = Repair::Readable(files.unreadable.clone());
     if is_inside_tree {
         finding.repair(repair)
     } else if is_in_home {

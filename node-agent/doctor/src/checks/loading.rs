@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::gateway::logs::subject::subject;
+use kctl_node_agent::gateway::logs::subject::find_plugin_name;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;
@@ -17,12 +17,12 @@ use crate::{Facts, Finding, Repair, Severity};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = facts
-        .refused
+        .load_failures
         .iter()
         .flatten()
         .map(|load_failure| report_load_failure(facts, load_failure))
         .collect();
-    if facts.refused.is_none() {
+    if facts.load_failures.is_none() {
         findings.extend(find_missing_plugins(facts));
     }
     findings.extend(facts.untested.as_ref().map(report_untested));
@@ -61,7 +61,7 @@ fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
         | (_, None, Some(prepared)) => &prepared.names,
         (_, conf, _) => &conf?.names,
     };
-    Some(facts.dialect.expanded(names))
+    Some(facts.dialect.expand_bundled(names))
 }
 
 /// Reports a plugin that the scratch Kong could not load.
@@ -155,7 +155,7 @@ fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
 
 fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
     let name = plugin.as_deref().unwrap_or("a plugin");
-    let key = facts.key();
+    let key = facts.plugins_key();
     match failure.code {
         Code::NO_HANDLER => format!("install {name}, or remove it from {}", facts.setting(key)),
         Code::NO_SCHEMA => {
@@ -176,7 +176,7 @@ fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> 
 /// which a scratch Kong does not have.
 fn fails_only_in_scratch(facts: &Facts, code: &Code) -> bool {
     matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN)
-        && facts.database.used
+        && facts.database.is_used
         && facts.is_running()
         && facts.root().is_some()
         && facts.log.worker_init.is_none()
@@ -192,7 +192,7 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
         Some(used) if used.contains(name) => finding.detail(format!(
             "{name} is in use, so removing it from the list would keep Kong from starting too"
         )),
-        None if facts.database.used => {
+        None if facts.database.is_used => {
             finding.detail("kctl could not find out whether it is in use")
         }
         used => {
@@ -230,7 +230,7 @@ fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
 
 fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
     // The checks of the files report these.
-    if !files.closed.is_empty() || !files.dangling.is_empty() {
+    if !files.unreadable.is_empty() || !files.dangling.is_empty() {
         return None;
     }
     let (code, message) = match (files.handlers.first(), files.schemas.first()) {
@@ -249,7 +249,7 @@ fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<F
         .detail("its files are neither on lua_package_path nor in the default places")
         .fix(format!(
             "install {name}, or remove it from {}",
-            facts.setting(facts.key())
+            facts.setting(facts.plugins_key())
         ));
     Some(
         misplaced::diagnose_listed_plugin(facts, name)
@@ -262,13 +262,13 @@ fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
     let (Some(used), Some(listed)) = (facts.in_use(), next_start_plugins(facts)) else {
         return Vec::new();
     };
-    let lists_bundled = listed.iter().any(|name| facts.dialect.has(name));
+    let lists_bundled = listed.iter().any(|name| facts.dialect.bundles(name));
     let root = facts
         .root()
         .filter(|root| root.configured_plugins.is_some());
     // Kong may load plugins that its list does not name, such as bundled ones that kctl does not know.
     let is_loaded_implicitly =
-        |name: &str| root.is_some_and(|root| root.has_untold(name, lists_bundled));
+        |name: &str| root.is_some_and(|root| root.loads_implicitly(name, lists_bundled));
     used.iter()
         .filter(|name| !listed.contains(*name) && !is_loaded_implicitly(name))
         .map(|name| report_not_enabled(facts, name, Some(describe_uses(facts, name))))
@@ -279,12 +279,16 @@ fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
 fn describe_uses(facts: &Facts, name: &str) -> String {
     let list = match (origin(facts), facts.conf(), facts.prepared()) {
         (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
-            format!("Kong has `{} = {}`", facts.key(), prepared.names.join(","))
+            format!(
+                "Kong has `{} = {}`",
+                facts.plugins_key(),
+                prepared.names.join(",")
+            )
         }
         (_, Some(conf), _) => {
             format!(
                 "`{} = {}` in {}",
-                facts.key(),
+                facts.plugins_key(),
                 conf.names.join(","),
                 facts.conf_name()
             )
@@ -317,14 +321,14 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
             finding.detail("Kong will NOT start again on this node, and it rejects every reload");
     }
 
-    let is_installed = facts.dialect.has(name)
+    let is_installed = facts.dialect.bundles(name)
         || facts.servers.plugins.contains(name)
         || facts
             .plugins
             .get(name)
             .is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
     let is_editable = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
-    let add = format!("add {name} to {}", facts.setting(facts.key()));
+    let add = format!("add {name} to {}", facts.setting(facts.plugins_key()));
     if !is_installed && let Some(misplaced) = misplaced::diagnose_files(facts, name) {
         return finding
             .detail(&misplaced.message)
@@ -337,7 +341,7 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
             ))
             .fix(format!(
                 "install {name} here and add it to `{}`, or delete its configurations in Kong",
-                facts.key()
+                facts.plugins_key()
             ));
     }
 
@@ -358,8 +362,8 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
 }
 
 fn check_declarative_config(facts: &Facts) -> Option<Finding> {
-    let failure = facts.declarative.as_ref()?;
-    if let Some(name) = subject(&failure.message)
+    let failure = facts.declarative_error.as_ref()?;
+    if let Some(name) = find_plugin_name(&failure.message)
         && failure.message.contains("not enabled")
     {
         // `check_used_plugins` has reported it then.

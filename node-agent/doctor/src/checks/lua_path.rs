@@ -28,7 +28,7 @@ pub fn advise_new_path(facts: &Facts, path: &str) -> String {
             "set KONG_LUA_PACKAGE_PATH={path} where Kong is started, then restart Kong"
         );
     }
-    facts.set("lua_package_path", path)
+    facts.advise_setting("lua_package_path", path)
 }
 
 fn check_malformed_entries(facts: &Facts) -> Option<Finding> {

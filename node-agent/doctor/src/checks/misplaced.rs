@@ -58,9 +58,9 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     let similar_name = files
         .similar_name
         .as_ref()
-        .filter(|similar_name| similar_name.same)?;
+        .filter(|similar_name| similar_name.is_same_plugin)?;
     let right_name = &similar_name.name;
-    let key = facts.key();
+    let key = facts.plugins_key();
     let message = format!(
         "there is no plugin `{name}`, which `{key}` lists, but `{right_name}` is installed"
     );
@@ -78,7 +78,10 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     };
 
     // If the list has the right name too, only the wrong one has to go.
-    let is_listed = facts.dialect.expanded(&conf.names).contains(right_name);
+    let is_listed = facts
+        .dialect
+        .expand_bundled(&conf.names)
+        .contains(right_name);
     let add = if is_listed {
         Vec::new()
     } else {
@@ -93,7 +96,7 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
         names.retain(|name| *name != "bundled");
     }
 
-    let finding = finding.fix(facts.set(key, &names.join(",")));
+    let finding = finding.fix(facts.advise_setting(key, &names.join(",")));
     Some(finding.repair(Repair::List {
         add,
         remove: vec![name.to_owned()],
@@ -132,7 +135,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
     if is_rock_name {
         fix = format!(
             "replace `{listed_name}` with `{name}` in `{}`; {fix}",
-            facts.key()
+            facts.plugins_key()
         );
     }
 

@@ -105,7 +105,12 @@ fn report_down(facts: &Facts) -> Finding {
         Code::KONG_DOWN,
         format!("no Kong runs in {}", facts.prefix.display()),
     );
-    let finding = match facts.log.refused.as_ref().or(facts.log.emergency.as_ref()) {
+    let finding = match facts
+        .log
+        .reload_error
+        .as_ref()
+        .or(facts.log.emergency.as_ref())
+    {
         Some(error) => finding.detail("the last error in its log:").says(error),
         None => finding,
     };

@@ -2,7 +2,7 @@
 
 use kctl_node_agent::gateway::admin_api::Readiness;
 use kctl_node_agent::gateway::logs::kong_messages;
-use kctl_node_agent::gateway::logs::subject::subject;
+use kctl_node_agent::gateway::logs::subject::find_plugin_name;
 use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
@@ -53,7 +53,7 @@ fn find_database_outage(facts: &Facts) -> Option<&Failure> {
 fn check_last_reload(facts: &Facts) -> Option<Finding> {
     let logged_error = facts
         .log
-        .refused
+        .reload_error
         .as_ref()
         .or(facts.log.emergency.as_ref())?;
     let code = kong_messages::load_failure_code(logged_error, Code::RELOAD_NOT_TAKEN);
@@ -73,7 +73,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
 fn check_worker_init(facts: &Facts) -> Option<Finding> {
     let logged_error = facts.log.worker_init.as_ref()?;
     if logged_error.contains("is in use but not enabled") {
-        let name = subject(logged_error);
+        let name = find_plugin_name(logged_error);
         let finding = Finding::error(
             Code::IN_USE_NOT_ENABLED,
             "a plugin is in use but not enabled, so all workers started with errors",
@@ -84,7 +84,7 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
                 ..finding
             }
             .says(logged_error)
-            .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.key()))))
+            .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.plugins_key()))))
             .repair(match name {
                 Some(name) => Repair::List {
                     add: vec![name],
@@ -102,7 +102,7 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
     .says(logged_error)
     .fix(format!(
         "fix the plugin that Kong names and reload, or remove it from `{}`",
-        facts.key()
+        facts.plugins_key()
     ));
     let finding = if would_reload_succeed(facts) {
         finding.repair(Repair::Load)
@@ -110,14 +110,14 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
         finding
     };
     Some(Finding {
-        subject: subject(logged_error),
+        subject: find_plugin_name(logged_error),
         ..finding
     })
 }
 
 /// Whether the files on disk load by now, so that a reload is enough.
 fn would_reload_succeed(facts: &Facts) -> bool {
-    facts.refused.as_ref().is_some_and(Vec::is_empty)
+    facts.load_failures.as_ref().is_some_and(Vec::is_empty)
 }
 
 /// Finds a node that no longer applies changes of plugin configurations.
@@ -131,7 +131,7 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
             .collect()
     });
     // The log counts only without an Admin API, which tells the present state.
-    let is_logged = root.is_none() && facts.log.stale.is_some();
+    let is_logged = root.is_none() && facts.log.stale_iterator.is_some();
     if missing.is_empty() && !is_logged {
         return None;
     }
@@ -146,7 +146,7 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
             "this node ignores all changes of plugin configurations: {plugins} is in use but not loaded here"
         ),
     )
-    .says(facts.log.stale.clone().unwrap_or_default())
+    .says(facts.log.stale_iterator.clone().unwrap_or_default())
     .detail("new or changed configurations of any plugin have no effect on this node")
     .fix(format!("enable {plugins} on this node, or delete the configurations that use it"));
     let finding =
@@ -169,7 +169,7 @@ fn report_lua_errors(
         plugin,
         file,
         line,
-        words,
+        message: words,
         ..
     } = latest;
     let errors = plural::count(count, "Lua error");
@@ -195,7 +195,7 @@ fn check_crashes(facts: &Facts) -> Option<Finding> {
     );
     Some(
         finding
-            .says(format!("worker process {} exited {}", last.pid, last.how))
+            .says(format!("worker process {} exited {}", last.pid, last.cause))
             .fix(Code::WORKERS_CRASH.todo()),
     )
 }
@@ -235,7 +235,7 @@ fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
     let message = "every request to the Admin API fails with an internal error";
     let finding = Finding::error(failure.code.clone(), message).fix(format!(
         "fix the api.lua that Kong names and reload, or remove the plugin from `{}`",
-        facts.key()
+        facts.plugins_key()
     ));
     let mut finding = match &facts.log.runtime {
         Some(logged_error) => finding.says(logged_error),
@@ -243,12 +243,12 @@ fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
     };
 
     // Take the plugin from the scratch Kong's failure, or else from the error's text.
-    let mut load_failures = facts.refused.iter().flatten();
+    let mut load_failures = facts.load_failures.iter().flatten();
     let error = facts.log.runtime.as_ref().unwrap_or(&failure.message);
     finding.subject = load_failures
         .find(|other| other.failure.code == failure.code)
         .and_then(|other| other.plugin.clone())
-        .or_else(|| subject(error));
+        .or_else(|| find_plugin_name(error));
 
     if would_reload_succeed(facts) {
         finding.repair(Repair::Load)

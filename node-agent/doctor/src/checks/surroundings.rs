@@ -56,7 +56,7 @@ fn check_prepared_conf(facts: &Facts) -> Option<Finding> {
             Some(Finding::of(failure).fix("run this as root or as Kong's user"))
         }
         Err(failure) if facts.conf().is_some() => {
-            let verb = if facts.dialect.takes == ReloadMethod::Restart {
+            let verb = if facts.dialect.reload_method == ReloadMethod::Restart {
                 "start"
             } else {
                 "prepare"

@@ -11,7 +11,7 @@ use crate::{Facts, Finding, Repair};
 /// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled plugins, and with a
 /// misspelt `plugins` Kong loads the bundled ones.
 pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
-    let key = facts.key();
+    let key = facts.plugins_key();
     let path = facts.conf_path.display();
     let ignored_names = line.names();
     // One of the two lists is switched off on purpose, so the user has to decide.

@@ -14,7 +14,7 @@ use kctl_node_agent::container::{self, EDITED};
 use kctl_node_agent::gateway::admin_api::{AdminApi, Credentials};
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
-use kctl_node_agent::gateway::identity::{Clues, Identity, Source};
+use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
 use kctl_node_agent::gateway::installation::cli::{Cli, Template};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::start_environment::{self, Variables};
@@ -62,14 +62,13 @@ pub(super) struct Settings {
 
 impl KongLocation {
     /// The Kong that this process would start, or the one of the `run` in its container. The caller may override each field.
-    // RENAME: detect
-    pub fn here(
+    pub fn detect(
         conf: Option<PathBuf>,
         bin: PathBuf,
         credentials: Credentials,
         limit: Duration,
     ) -> Self {
-        let run = container::running()
+        let run = container::find_running_kong()
             .filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf));
         let (kong, stderr_copy) = run.unzip();
         let surroundings = Surroundings {
@@ -112,22 +111,22 @@ impl KongLocation {
             stderr_copy,
         } = &self.surroundings;
         let is_under_run = stderr_copy.is_some();
-        let file = match ConfFile::read_named(&self.conf, grammar) {
+        let file = match ConfFile::read_user_path(&self.conf, grammar) {
             Err(error)
                 if error.code == Code::CONF_MISSING && *may_lack_conf && !variables.is_empty() =>
             {
-                ConfFile::read_or_begin(&self.conf, grammar)?
+                ConfFile::read_or_new(&self.conf, grammar)?
             }
             file => file?,
         };
-        file.check_open_to(|| cli.identity.clone())?;
+        file.check_readable_by(|| cli.identity.clone())?;
 
         // A container that has no file takes its settings from the variables of every process in it.
         let is_container = is_under_run || (file.is_new && cli.identity.source == Source::Guess);
         let variables = if is_container {
             variables.clone()
         } else {
-            cli.identity.without_roots(variables)
+            cli.identity.without_root_variables(variables)
         };
         let source = if file.is_new || is_under_run {
             ConfSource::Environment
@@ -186,7 +185,7 @@ impl KongLocation {
 
     /// Finds the user that Kong's commands have to run as.
     pub(crate) fn identity(&self, prefix: &Path) -> Arc<Identity> {
-        let clues = Clues {
+        let clues = KongPaths {
             bin: &self.bin,
             conf: &self.conf,
             prefix,
@@ -207,7 +206,7 @@ impl KongLocation {
         });
         Cli {
             template,
-            node: Some(prefix.to_owned()),
+            node_prefix: Some(prefix.to_owned()),
             ..Cli::new(&self.bin, self.identity(prefix))
         }
     }
@@ -224,7 +223,7 @@ impl KongLocation {
             .clone()
             .or(variable)
             .or_else(|| self.read_prefix_from_conf(grammar));
-        let prefix = prefix.unwrap_or_else(|| locate::PREFIX.into());
+        let prefix = prefix.unwrap_or_else(|| locate::DEFAULT_PREFIX.into());
         // Drop a slash at the end, because nginx's process title has none.
         prefix.components().collect()
     }

@@ -31,7 +31,7 @@ pub fn read(
     let mut errors_by_plugin = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
         let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
-        let errors = error_log::recent(&text, log_idle_time)
+        let errors = error_log::recent_entries(&text, log_idle_time)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
             .filter(|error| {
                 !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid)
@@ -54,7 +54,7 @@ pub fn read_crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
         .iter()
         .map(|path| error_log::tail(path, log::TAIL_BYTES))
     {
-        let recent: Vec<_> = error_log::recent(&text, log_idle_time).collect();
+        let recent: Vec<_> = error_log::recent_entries(&text, log_idle_time).collect();
         let since_reload = recent
             .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))
             .next()
@@ -62,7 +62,7 @@ pub fn read_crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
         crashes.extend(
             since_reload
                 .iter()
-                .filter_map(|entry| error_log::crash(entry, master)),
+                .filter_map(|entry| error_log::parse_crash(entry, master)),
         );
     }
     crashes

@@ -13,7 +13,7 @@ pub fn gather(facts: &mut Facts) {
     let duplicate_keys = conf
         .text
         .as_ref()
-        .map(|text| text.repeated())
+        .map(|text| text.duplicate_keys())
         .unwrap_or_default();
     let Some(lua_paths) = duplicate_keys
         .iter()
@@ -32,7 +32,8 @@ pub fn gather(facts: &mut Facts) {
             .iter()
             .find(|setting| resolve(&setting.value, &facts.directory, &module).is_some());
         if let Some(setting) = setting {
-            conf.lost.insert(name.clone(), setting.lines.start);
+            conf.overridden_path_lines
+                .insert(name.clone(), setting.lines.start);
         }
     }
 }

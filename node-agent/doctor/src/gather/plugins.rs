@@ -48,7 +48,7 @@ pub fn find_worker_user(
         });
     with_groups(
         tree.and_then(ProcessTree::workers_rights)
-            .unwrap_or_else(|| identity.workers(user_setting.as_deref())),
+            .unwrap_or_else(|| identity.worker_rights(user_setting.as_deref())),
     )
 }
 
@@ -70,14 +70,14 @@ pub fn gather(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let own_path = lua_path(facts).to_owned();
     let leaked = facts
         .prepared()
-        .map(|prepared| prepared.leaked.join(";"))
+        .map(|prepared| prepared.leaked_lua_path.join(";"))
         .unwrap_or_default();
     let full_path = format!("{own_path};{leaked};{}", default_lua_path(bin));
     let search = LuaSearch {
         path: &full_path,
         directory: &facts.directory,
         reader,
-        is_modern_kong: facts.dialect.is_modern(),
+        is_modern_kong: facts.dialect.is_3_or_later(),
     };
     let mut plugins: BTreeMap<String, PluginFiles> = custom_plugin_names(facts)
         .into_iter()
@@ -113,7 +113,8 @@ fn custom_plugin_names(facts: &Facts) -> BTreeSet<&String> {
     );
     names.extend(facts.in_use().into_iter().flatten());
     // `://` marks a reference to a vault.
-    names.retain(|name| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://"));
+    names
+        .retain(|name| *name != "bundled" && !facts.dialect.bundles(name) && !name.contains("://"));
     names
 }
 
@@ -124,11 +125,11 @@ fn is_missing(files: &PluginFiles) -> bool {
 /// Whether the running Kong or the scratch Kong has loaded the plugin, and the latter did not fail on it.
 fn is_known_to_load(facts: &Facts, name: &str) -> bool {
     let has_failed = facts
-        .refused
+        .load_failures
         .iter()
         .flatten()
         .any(|failure| failure.plugin.as_deref() == Some(name));
-    let was_tested = facts.is_in_conf(name) && facts.refused.is_some();
+    let was_tested = facts.is_in_conf(name) && facts.load_failures.is_some();
     (facts.is_loaded(name) || was_tested) && !has_failed
 }
 
@@ -151,7 +152,7 @@ fn search_for_missing(
         if files
             .similar_name
             .as_ref()
-            .is_none_or(|similar_name| !similar_name.same)
+            .is_none_or(|similar_name| !similar_name.is_same_plugin)
         {
             files.elsewhere = misplaced::find(name, &start_dirs);
         }
@@ -298,7 +299,7 @@ impl LuaSearch<'_> {
             .iter()
             .flat_map(|file| find_unreadable(file, reader))
             .collect();
-        files.closed = closed.into_iter().collect();
+        files.unreadable = closed.into_iter().collect();
         files.changed = check_digest(&directory, name);
         if self.is_modern_kong {
             files.old_style = tree
@@ -348,7 +349,7 @@ fn find_unreadable(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
         })
     };
     // A repair opens these to all users, so another user's link must not choose them.
-    let resolve = |step: &Path| match Place::of(step) {
+    let resolve = |step: &Path| match Place::resolve(step) {
         Ok(place) => place.check_writable().is_ok().then(|| place.real_path()),
         Err(_) => Some(step.to_owned()),
     };

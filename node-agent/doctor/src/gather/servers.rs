@@ -10,7 +10,7 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_node_agent::gateway::conf::effective::variable;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
 use kctl_node_agent::gateway::process::ProcessTree;
-use kctl_node_agent::gateway::process::plugin_servers::{self, PROGRAMS, PluginServer};
+use kctl_node_agent::gateway::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
 
 use crate::facts::{BrokenPluginServer, Facts, PluginServers};
 
@@ -47,7 +47,8 @@ pub async fn gather(
     // The servers of a Kong that has just started may not listen yet.
     let deadline = tokio::time::Instant::now() + plugin_servers::start_time_left(tree);
     loop {
-        servers.outages = plugin_servers::outages(env, tree, &facts.prefix, &facts.directory).await;
+        servers.outages =
+            plugin_servers::find_outages(env, tree, &facts.prefix, &facts.directory).await;
         if servers.outages.is_empty() || tokio::time::Instant::now() >= deadline {
             return servers;
         }
@@ -78,7 +79,7 @@ fn check_commands(server: &PluginServer, directory: &Path) -> Option<BrokenPlugi
     let query = server
         .query
         .clone()
-        .unwrap_or_else(|| format!("{PROGRAMS}/{name}"));
+        .unwrap_or_else(|| format!("{DEFAULT_PROGRAM_DIR}/{name}"));
     let (setting, why) = match diagnose_command(&query, directory) {
         Some(why) => ("query_cmd", why),
         None => (

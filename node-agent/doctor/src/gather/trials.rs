@@ -20,10 +20,10 @@ use kctl_node_agent::gateway::installation::cli::{Cli, CommandOutput};
 use kctl_node_agent::gateway::installation::distribution::Distribution;
 use kctl_node_agent::gateway::installation::migrations::DueMigrations;
 use kctl_node_agent::gateway::installation::resolve;
-use kctl_node_agent::gateway::logs::kong_messages::{self, SAID, quote};
-use kctl_node_agent::gateway::logs::subject::subject;
+use kctl_node_agent::gateway::logs::kong_messages::{self, QUOTE_PREFIX, quote};
+use kctl_node_agent::gateway::logs::subject::find_plugin_name;
 use kctl_node_agent::gateway::scratch::Scratch;
-use kctl_node_agent::gateway::scratch::preflight::{self, Checked, Trial};
+use kctl_node_agent::gateway::scratch::preflight::{self, Checked, PreflightRunner};
 use kctl_node_agent::guarded;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
@@ -59,7 +59,7 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
     if !output.succeeded() {
         return Err(Failure::new(
             Code::KONG_NOT_RUNNABLE,
-            format!("`kong version` failed: {}", output.quoted()),
+            format!("`kong version` failed: {}", output.failure_reason()),
         ));
     }
     let mut dialect = Dialect::of(&output.stdout)?;
@@ -99,11 +99,11 @@ pub struct Trials<'a> {
 impl Trials<'_> {
     /// Runs the tests that this version of Kong supports, and stores their results in `facts`.
     pub async fn run(&self, facts: &mut Facts) {
-        if let Err(failure) = self.cli.check_reads(&self.location.conf) {
+        if let Err(failure) = self.cli.check_can_read(&self.location.conf) {
             facts.untested = Some(failure);
             return;
         }
-        if facts.dialect.takes == ReloadMethod::Reload {
+        if facts.dialect.reload_method == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.render_conf(facts).await);
             self.render_prepared_conf(facts).await;
@@ -114,21 +114,21 @@ impl Trials<'_> {
         }
 
         let environment = self.start_environment(facts);
-        if facts.database.used {
+        if facts.database.is_used {
             (self.progress)("the database");
             self.check_database(facts, &environment).await;
         }
-        if facts.dialect.trials == PreflightSupport::None {
+        if facts.dialect.preflight_support == PreflightSupport::None {
             return;
         }
         (self.progress)("the plugins in a scratch Kong");
         self.load_plugins(facts, &environment).await;
-        if facts.dialect.trials == PreflightSupport::BootOnDatabase {
+        if facts.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             self.discard_if_database_down(facts);
             return;
         }
         (self.progress)("the declarative configuration");
-        facts.declarative = self.check_declarative_config(facts, &environment).await;
+        facts.declarative_error = self.check_declarative_config(facts, &environment).await;
     }
 
     /// Marks the node as untested if the failure of `kong prepare` may not be the file's fault.
@@ -140,7 +140,7 @@ impl Trials<'_> {
             facts.untested = Some(failure.clone());
         }
         // Kong's real user may have the rights that the guessed one lacks.
-        if let Some(doubt) = self.cli.identity.doubt()
+        if let Some(doubt) = self.cli.identity.guess_note()
             && kong_messages::may_lack_rights(&failure.message)
         {
             let message = format!("{doubt}, and as that user: {}", failure.message);
@@ -152,7 +152,7 @@ impl Trials<'_> {
     /// Discards the errors of a scratch Kong that could not reach the node's database. They say nothing
     /// about plugins.
     fn discard_if_database_down(&self, facts: &mut Facts) {
-        let outage = facts.refused.iter().flatten().find(|refused| {
+        let outage = facts.load_failures.iter().flatten().find(|refused| {
             refused.plugin.is_none() && kong_messages::is_about_database(&refused.failure.message)
         });
         if let Some(refused) = outage {
@@ -160,7 +160,7 @@ impl Trials<'_> {
                 Code::DATABASE_UNREACHABLE,
                 &refused.failure.message,
             ));
-            facts.refused = None;
+            facts.load_failures = None;
         }
     }
 
@@ -184,7 +184,7 @@ impl Trials<'_> {
             )
             .await?;
         if !output.succeeded() {
-            let words = output.quoted().replace(
+            let words = output.failure_reason().replace(
                 &*scratch_prefix.to_string_lossy(),
                 &facts.prefix.to_string_lossy(),
             );
@@ -198,9 +198,10 @@ impl Trials<'_> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
             // If Kong's executable is a script, it may always set its own `LUA_PATH`.
-            let wrapper_entries = kong_env::stray_lua_path(&scratch.prefix(), rendered.lua_path());
+            let wrapper_entries =
+                kong_env::extra_lua_path_entries(&scratch.prefix(), rendered.lua_path());
             prepared
-                .leaked
+                .leaked_lua_path
                 .retain(|entry| !wrapper_entries.contains(entry));
         }
         let differing = self.env.map(|env| {
@@ -236,14 +237,14 @@ impl Trials<'_> {
             .await
             .err()
             .filter(|failure| failure.code == Code::CONF_REFUSED)
-            .map(|failure| failure.message.replacen(SAID, "", 1));
+            .map(|failure| failure.message.replacen(QUOTE_PREFIX, "", 1));
         tracing::debug!(
             owner = env.owner.0,
             ?refused,
             "rendered the prepared configuration again"
         );
         if let Some(Ok(prepared)) = &mut facts.prepared {
-            prepared.refused = refused;
+            prepared.render_error = refused;
         }
     }
 
@@ -253,7 +254,7 @@ impl Trials<'_> {
             .env
             .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
-        resolve::spelled_out(
+        resolve::with_absolute_lua_path(
             &outside,
             &self.file.text,
             facts.dialect.grammar,
@@ -270,7 +271,7 @@ impl Trials<'_> {
             .iter()
             .any(|name| environment.contains_key(*name));
         if conf.unmanaged.is_some() || (conf.names.is_empty() && !has_list_variable) {
-            facts.refused = Some(Vec::new());
+            facts.load_failures = Some(Vec::new());
             return;
         }
 
@@ -288,7 +289,7 @@ impl Trials<'_> {
             .await
             {
                 Ok(checked) => {
-                    facts.untested = checked.gap();
+                    facts.untested = checked.into_warning();
                     break;
                 }
                 Err(failure) if preflight::is_inconclusive(&failure.code) => {
@@ -303,7 +304,7 @@ impl Trials<'_> {
             };
 
             // Leave this plugin out and try the others, which may fail too.
-            let plugin = subject(&failure.message);
+            let plugin = find_plugin_name(&failure.message);
             let shorter_list = plugin
                 .as_deref()
                 .and_then(|name| without_plugin(&environment, &text, name, facts.dialect.grammar));
@@ -317,7 +318,7 @@ impl Trials<'_> {
             failures.push(LoadFailure { plugin, failure });
             (environment, text) = shorter_list;
         }
-        facts.refused = Some(failures);
+        facts.load_failures = Some(failures);
     }
 
     /// Runs a Kong command on the node's own file, in a scratch prefix.
@@ -348,7 +349,7 @@ impl Trials<'_> {
             return;
         }
 
-        if !facts.dialect.tells_migrations() {
+        if !facts.dialect.can_list_migrations() {
             return;
         }
 
@@ -390,7 +391,10 @@ impl Trials<'_> {
         let args = ["config", "db_export", &*file.to_string_lossy()];
         let output = self.run_with_conf(facts, &args, &environment).await.ok()?;
         if !output.succeeded() {
-            tracing::debug!(words = output.words(), "could not export the configuration");
+            tracing::debug!(
+                words = output.error_message(),
+                "could not export the configuration"
+            );
             return None;
         }
         Some(plugin_names(&guarded::read_to_string(&file).ok()?))
@@ -405,9 +409,9 @@ impl Trials<'_> {
         let file = environment
             .get("KONG_DECLARATIVE_CONFIG")
             .or_else(|| conf.values.get("declarative_config"))?;
-        if facts.database.used
+        if facts.database.is_used
             || file.is_empty()
-            || facts.refused.as_ref().is_some_and(|r| !r.is_empty())
+            || facts.load_failures.as_ref().is_some_and(|r| !r.is_empty())
         {
             return None;
         }
@@ -424,9 +428,9 @@ impl Trials<'_> {
             .ok()?;
         let is_about_file = ["declarative", "not enabled", "parsing"]
             .iter()
-            .any(|w| output.words().contains(w));
+            .any(|w| output.error_message().contains(w));
         (!output.succeeded() && is_about_file)
-            .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, output.quoted()))
+            .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, output.failure_reason()))
     }
 }
 
@@ -439,22 +443,22 @@ pub async fn boot_scratch_kong(
     text: &[u8],
 ) -> Result<Checked, Failure> {
     let prefix = scratch_tag(&facts.prefix);
-    let trial = Trial {
+    let trial = PreflightRunner {
         cli,
         prefix: &prefix,
         environment,
-        how: Preflight::Boot,
-        limit: location.limit,
-        memory: preflight::MEMORY,
+        mode: Preflight::Boot,
+        timeout: location.limit,
+        required_memory: preflight::SCRATCH_KONG_MEMORY,
         dialect: facts.dialect.clone(),
-        directory: &facts.directory,
-        declared: None,
-        refitted: None,
-        learns: None,
-        stored: &[],
+        working_dir: &facts.directory,
+        declarative_file: None,
+        new_declarative_text: None,
+        save_schemas: None,
+        existing_configs: &[],
         must_start: false,
     };
-    trial.load(text).await
+    trial.test_conf(text).await
 }
 
 /// Environment and file with `name` removed from the list; `None` if the list does not contain it.
@@ -520,7 +524,7 @@ pub fn remove_plugin(
 
 /// What `kong migrations list` found wrong with the database.
 fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
-    let words = output.words();
+    let words = output.error_message();
     let outstanding = outstanding_migrations(&output.stdout);
     let (code, text) = match output.code {
         Some(0) => return None,

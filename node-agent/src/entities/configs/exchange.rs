@@ -6,7 +6,7 @@
 
 use async_trait::async_trait;
 use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
-use kctl_shared::codec::pieces;
+use kctl_shared::codec::chunks;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::fault::Fault;
@@ -23,8 +23,7 @@ use crate::leader::LeaderClient;
 #[async_trait]
 pub trait Exchange: Send + Sync {
     /// Fetches the configurations that the task is about.
-    // RENAME: fetch_set
-    async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure>;
+    async fn fetch_set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure>;
 
     /// Asks the leader whether this node still has the task.
     ///
@@ -33,11 +32,13 @@ pub trait Exchange: Send + Sync {
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure>;
 
     /// Fetches the question that the session has announced under this id.
-    // RENAME: fetch_question
-    async fn question(&self, id: u64) -> Result<Question, Failure>;
+    async fn fetch_question(&self, id: u64) -> Result<Question, Failure>;
 
-    // RENAME: send_answer
-    async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure>;
+    async fn send_answer(
+        &self,
+        question: u64,
+        answer: Result<Answer, Failure>,
+    ) -> Result<(), Failure>;
 }
 
 impl LeaderClient {
@@ -70,7 +71,7 @@ impl LeaderClient {
 
 #[async_trait]
 impl Exchange for LeaderClient {
-    async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
+    async fn fetch_set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
         Ok(self.fetch_configs(self.config_request(task)).await?)
     }
 
@@ -84,7 +85,7 @@ impl Exchange for LeaderClient {
         Ok(())
     }
 
-    async fn question(&self, id: u64) -> Result<Question, Failure> {
+    async fn fetch_question(&self, id: u64) -> Result<Question, Failure> {
         let request = ConfigWork {
             node: self.node.to_string(),
             grant: None,
@@ -94,7 +95,11 @@ impl Exchange for LeaderClient {
         Ok(self.fetch_configs(request).await?)
     }
 
-    async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure> {
+    async fn send_answer(
+        &self,
+        question: u64,
+        answer: Result<Answer, Failure>,
+    ) -> Result<(), Failure> {
         let failure = answer.as_ref().err().map(Into::into);
         let bytes = match answer {
             Ok(answer) => serde_json::to_vec(&answer)
@@ -108,7 +113,7 @@ impl Exchange for LeaderClient {
             failure,
         };
         let bytes = bytes.into();
-        let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
+        let chunks = chunks(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
         let parts: Vec<_> = std::iter::once(Part::Header(header))
             .chain(chunks)
             .collect();

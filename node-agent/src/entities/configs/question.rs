@@ -55,17 +55,17 @@ impl Questions {
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.compute_answer(id))
             .await
             .unwrap_or(Err(timeout_failure));
-        if let Err(failure) = self.exchange.answer(id, answer).await {
+        if let Err(failure) = self.exchange.send_answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
     }
 
     async fn compute_answer(&self, id: u64) -> Result<Answer, Failure> {
         let _permit = self.permits.acquire().await;
-        let question = self.exchange.question(id).await?;
+        let question = self.exchange.fetch_question(id).await?;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
-        if let Some(entry) = question.guess(&kong) {
+        if let Some(entry) = question.find_secret_guess(&kong) {
             let subject = entry.scope.subject(&entry.name);
             let message = format!(
                 "{subject} has a secret value, and comparing one needs the role operator; write {MASK} instead"
@@ -93,8 +93,8 @@ impl Questions {
         {
             let edit = answer
                 .set
-                .edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
-            self.gateway.can_declare(&edit).await?;
+                .build_edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
+            self.gateway.check_can_declare(&edit).await?;
         }
         if answer.comparison.problems.is_empty() {
             answer.comparison.problems = self

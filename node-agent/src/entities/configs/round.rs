@@ -121,14 +121,16 @@ impl ConfigWorker {
             .as_ref()
             .is_none_or(|(fetched_task, _)| fetched_task != task)
         {
-            self.cached_set = Some((task.clone(), self.exchange.set(task).await?));
+            self.cached_set = Some((task.clone(), self.exchange.fetch_set(task).await?));
         }
-        let remaining = super::remaining(task, self.finished_task.as_ref());
+        let remaining = super::remaining_task(task, self.finished_task.as_ref());
         // Once the revision is in Kong, a difference is drift and no longer part of the revision.
         if !remaining.write
             && let Some((_, set)) = &mut self.cached_set
         {
-            set.settle(|id| remaining.refused.contains_key(id) || report.refused.contains_key(id));
+            set.mark_applied(|id| {
+                remaining.refused.contains_key(id) || report.refused.contains_key(id)
+            });
         }
         let Some((_, set)) = &self.cached_set else {
             return Ok(false);
@@ -220,7 +222,7 @@ impl ConfigWorker {
 
         // Note the lease before the leader confirms the task, so that a gap from then on stops the writes to entities.
         let window = WriteWindow::new(&self.lease);
-        if super::asks_first(changes_entities || edit.is_some()) {
+        if super::must_confirm_task(changes_entities || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
 
@@ -237,7 +239,7 @@ impl ConfigWorker {
             }
         } else if changes_entities {
             // Record what the data planes run before entities change, to tell later which ones are behind.
-            self.gateway.remember_planes().await?;
+            self.gateway.record_data_planes().await?;
             for batch in split_into_batches(writes, &diff.due) {
                 let refused = self
                     .write_batch(batch, &diff.due, &window, &diff.secrets)
@@ -256,7 +258,7 @@ impl ConfigWorker {
         spec: &NodeSpec,
     ) -> Result<Vec<LatePlane>, Failure> {
         if task.write || !spec.finishing.is_empty() {
-            self.gateway.late_planes().await
+            self.gateway.find_late_data_planes().await
         } else {
             Ok(Vec::new())
         }
@@ -280,7 +282,7 @@ impl ConfigWorker {
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
         // Fit the entries to the schemas of the running releases, and compare those that Kong can have.
-        let set = set.located(&kong);
+        let set = set.align_with_kong(&kong);
         let mut fitted_entries = set.entries.clone();
         for entry in &mut fitted_entries {
             entry.fit(&kong.schemas);
@@ -298,7 +300,7 @@ impl ConfigWorker {
 
         let ids_with_new_fields = self.find_ids_with_new_fields(spec, &comparison.changes);
         let is_due =
-            |id: &str| super::is_due(task, &set.changed, id) || ids_with_new_fields.contains(id);
+            |id: &str| super::may_write(task, &set.changed, id) || ids_with_new_fields.contains(id);
 
         // Sort the entries that Kong cannot have into refusals and conflicts.
         let mut refused = BTreeMap::new();
@@ -338,7 +340,7 @@ impl ConfigWorker {
         let is_usable = |id: &str| usable.contains(id) && !refused.contains_key(id);
         let edit = kong
             .declarative
-            .then(|| set.edit(&kong, &task.except, is_usable));
+            .then(|| set.build_edit(&kong, &task.except, is_usable));
         let secrets = kong
             .schemas
             .iter()
@@ -361,7 +363,7 @@ impl ConfigWorker {
             let Some(former) = self.gateway.schema_of(release) else {
                 continue;
             };
-            let is_new = |path: &str| path.starts_with("config.") && !former.has(path);
+            let is_new = |path: &str| path.starts_with("config.") && !former.has_field(path);
             let updates = changes
                 .iter()
                 .filter(|change| change.plugin == *plugin && change.action == Action::Update);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::live_scope;
-use kctl_kong_config::exchange::{KongSnapshot, Needs, row_digest};
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData, row_digest};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::{Object, Objects, ScopeKind};
 use kctl_shared::spec::Failure;
@@ -23,7 +23,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
+    pub async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
         let plugins = &needs.plugins;
         let base = self.default_workspace().await?;
         let mut snapshot = KongSnapshot::default();

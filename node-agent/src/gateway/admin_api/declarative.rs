@@ -20,8 +20,7 @@ impl AdminApi {
     }
 
     /// All entities that Kong runs, as a declarative configuration.
-    // RENAME: export_config
-    pub async fn exported(&self) -> Result<Value, Failure> {
+    pub async fn export_config(&self) -> Result<Value, Failure> {
         let answer = self.get_json("/config").await?;
         let text = answer["config"]
             .as_str()

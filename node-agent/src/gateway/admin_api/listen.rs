@@ -187,7 +187,7 @@ impl Endpoint {
         timeout: Duration,
         client_certificate: Option<&ClientCertificate>,
     ) -> Result<Client, Failure> {
-        let mut builder = http::direct()
+        let mut builder = http::direct_client()
             .pool_max_idle_per_host(0)
             .timeout(timeout)
             .redirect(Policy::none());
@@ -208,7 +208,7 @@ impl Endpoint {
         }
         builder
             .build()
-            .map_err(|e| Failure::new(Code::INTERNAL, http::reason(&e)))
+            .map_err(|e| Failure::new(Code::INTERNAL, http::failure_reason(&e)))
     }
 
     /// Explains a request that failed because of the listener's certificate.

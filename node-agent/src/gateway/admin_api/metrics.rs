@@ -50,8 +50,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.
-    // RENAME: scrape_responses
-    pub async fn answers(&self) -> Result<Option<Counts>, Failure> {
+    pub async fn scrape_responses(&self) -> Result<Option<Counts>, Failure> {
         let path = "/metrics";
         let response = self.send_with_retries(Method::GET, path, None).await?;
         if response.status() != StatusCode::OK {

@@ -121,7 +121,7 @@ impl AdminApi {
             ),
             None => Failure::new(
                 Code::ADMIN_API_UNREACHABLE,
-                format!("{url}: {}", http::reason(error)),
+                format!("{url}: {}", http::failure_reason(error)),
             ),
         }
     }
@@ -140,7 +140,7 @@ pub(super) async fn read_body(
         let chunk = chunk.map_err(|error| {
             bad_response(&format!(
                 "the answer to {path} broke off: {}",
-                http::reason(&error)
+                http::failure_reason(&error)
             ))
         })?;
         length += chunk.len();

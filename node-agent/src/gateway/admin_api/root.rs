@@ -31,8 +31,7 @@ impl Root {
     /// list. `keeps_bundled` says whether that new list has the keyword for Kong's own plugins.
     ///
     /// This holds for plugins that come with Kong, and for those that Enterprise streams or clones.
-    // RENAME: loads_implicitly
-    pub fn has_untold(&self, plugin: &str, keeps_bundled: bool) -> bool {
+    pub fn loads_implicitly(&self, plugin: &str, keeps_bundled: bool) -> bool {
         let Some(list) = self
             .configured_plugins
             .as_ref()
@@ -62,7 +61,7 @@ impl RootWorkaround {
             return None;
         }
         Some(Self {
-            always_fails: prepared.dialect.version.line() == (3, 9),
+            always_fails: prepared.dialect.version.major_minor() == (3, 9),
             prepared_plugins: prepared.plugins().ok(),
         })
     }

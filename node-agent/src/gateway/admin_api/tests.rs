@@ -351,7 +351,7 @@ async fn incomplete_counters_are_errors() {
         (Err("ADMIN_API_UNREACHABLE"), String::new()),
     ] {
         let api = fake_api(move |_| text.clone()).await;
-        let answers = api.answers().await;
+        let answers = api.scrape_responses().await;
         let answers = answers
             .map(|counts| counts.map(|counts| (counts.answers(), counts.server_errors)))
             .map_err(|failure| failure.code);
@@ -370,11 +370,11 @@ fn plugins_loaded_without_the_list_are_recognized() {
     };
     let with_bundled = true;
     let without_bundled = false;
-    assert!(kong_listing("bundled").has_untold("key-auth", with_bundled));
-    assert!(!kong_listing("bundled").has_untold("key-auth", without_bundled));
-    assert!(kong_listing("mine").has_untold("streamed", without_bundled));
-    assert!(!kong_listing("streamed").has_untold("streamed", without_bundled));
-    assert!(!kong_listing("bundled").has_untold("gone", with_bundled));
+    assert!(kong_listing("bundled").loads_implicitly("key-auth", with_bundled));
+    assert!(!kong_listing("bundled").loads_implicitly("key-auth", without_bundled));
+    assert!(kong_listing("mine").loads_implicitly("streamed", without_bundled));
+    assert!(!kong_listing("streamed").loads_implicitly("streamed", without_bundled));
+    assert!(!kong_listing("bundled").loads_implicitly("gone", with_bundled));
 }
 
 #[tokio::test]
@@ -399,7 +399,7 @@ async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
         }
     });
     let consumers = ["ana", "custom_id=k"].map(str::to_owned).into();
-    let needs = kctl_kong_config::exchange::Needs {
+    let needs = kctl_kong_config::exchange::RequiredData {
         consumers,
         plugins: BTreeSet::new(),
     };

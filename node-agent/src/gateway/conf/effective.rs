@@ -63,14 +63,12 @@ struct InferredEnvironment {
 
 impl EnvironmentCache {
     /// Keys whose value in kong.conf is not the running one.
-    // RENAME: overridden_keys
-    pub fn overridden(&self) -> BTreeSet<String> {
+    pub fn overridden_keys(&self) -> BTreeSet<String> {
         self.inferred.lock().overridden.clone()
     }
 
     /// Records whether the inferred settings come only from variables that are missing in `start_variables`.
-    // RENAME: record_visibility
-    pub fn compare(&self, start_variables: &Variables) {
+    pub fn record_visibility(&self, start_variables: &Variables) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
             .keys
@@ -88,7 +86,7 @@ impl EnvironmentCache {
         self.inferred.lock().hidden
     }
 
-    /// nginx's files as the last [`Self::settle`] rendered them.
+    /// nginx's files as the last [`Self::infer`] rendered them.
     pub fn rendered(&self) -> NginxFiles {
         self.inferred.lock().rendered.clone()
     }
@@ -98,8 +96,7 @@ impl EnvironmentCache {
     /// # Errors
     /// `EFFECTIVE_CONFIG_DIFFERS` with the names of the settings (values may be secrets); `SECRETS_FROM_ENVIRONMENT`;
     /// `CONF_REFUSED` with Kong's message when Kong rejects `text`.
-    // RENAME: infer
-    pub async fn settle(
+    pub async fn infer(
         &self,
         renderer: &Renderer<'_>,
         text: &[u8],
@@ -131,7 +128,7 @@ impl EnvironmentCache {
             if inferred.fingerprint == Some(fingerprint) {
                 return Ok(prepared.as_environment(&inferred.keys));
             }
-            &inferred.keys - renderer.ours
+            &inferred.keys - renderer.managed_keys
         };
 
         let (keys, rendered) = renderer
@@ -174,11 +171,9 @@ pub struct Renderer<'a> {
     /// Prefix of the running Kong.
     pub prefix: &'a Path,
     /// Time limit for one command.
-    // RENAME: timeout
-    pub limit: Duration,
+    pub timeout: Duration,
     /// Keys of kctl's own lines for nginx. They may differ; [`super::overrides`] checks them instead.
-    // RENAME: managed_keys
-    pub ours: &'a BTreeSet<String>,
+    pub managed_keys: &'a BTreeSet<String>,
 }
 
 impl Renderer<'_> {
@@ -226,8 +221,8 @@ impl Renderer<'_> {
         let Self {
             cli,
             prefix,
-            limit,
-            ours,
+            timeout: limit,
+            managed_keys: ours,
         } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
         let scratch_prefix = scratch.prefix();
@@ -237,7 +232,7 @@ impl Renderer<'_> {
         if !output.succeeded() {
             return Err(Failure::new(
                 Code::CONF_REFUSED,
-                output.quoted().replace(
+                output.failure_reason().replace(
                     &*scratch_prefix.to_string_lossy(),
                     &prefix.to_string_lossy(),
                 ),
@@ -250,8 +245,9 @@ impl Renderer<'_> {
         differences.retain(|key| !ours.contains(key));
 
         // `LUA_PATH` shows only in nginx's configuration. Entries that Kong's command itself adds are in both.
-        let added_by_command = kong_env::stray_lua_path(&scratch_prefix, rendered.lua_path());
-        if kong_env::stray_lua_path(prefix, prepared.lua_path())
+        let added_by_command =
+            kong_env::extra_lua_path_entries(&scratch_prefix, rendered.lua_path());
+        if kong_env::extra_lua_path_entries(prefix, prepared.lua_path())
             .iter()
             .any(|entry| !added_by_command.contains(entry))
         {
@@ -277,7 +273,7 @@ mod tests {
         let cache = EnvironmentCache::default();
         for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
             cache.inferred.lock().keys.insert(key.into());
-            cache.compare(&Variables::default());
+            cache.record_visibility(&Variables::default());
             assert_eq!(cache.is_hidden(), is_hidden, "{key}");
         }
     }

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_conf_editor::kong_conf::{MAX_BYTES, NoKongConf, too_large};
+use kctl_conf_editor::kong_conf::{MAX_BYTES, WrongFileKind, too_large};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
-use crate::durable::{self, faults, pass};
+use crate::durable::{self, fault_point, faults};
 use crate::gateway::identity::{Identity, Source};
 use crate::guarded::{self, Place};
 
@@ -62,7 +62,7 @@ impl ConfFile {
     /// `CONF_YAML_UNSAFE`.
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
-        let place = Place::of(path).map_err(|e| read_failure(path, &e))?;
+        let place = Place::resolve(path).map_err(|e| read_failure(path, &e))?;
         let metadata = place.metadata().map_err(|e| read_failure(path, &e))?;
         if !metadata.is_file() {
             let what = if metadata.is_dir() {
@@ -115,8 +115,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
-    // RENAME: check_readable_by
-    pub fn check_open_to(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
+    pub fn check_readable_by(&self, kong: impl FnOnce() -> Arc<Identity>) -> Result<(), Failure> {
         let exposed = self
             .origin
             .as_ref()
@@ -141,17 +140,17 @@ impl ConfFile {
     ///
     /// # Errors
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
-    // RENAME: read_user_path
-    pub fn read_named(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
+    pub fn read_user_path(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let file = Self::read(path, grammar)?;
-        file.is_other()
+        file.wrong_file_kind()
             .map_or(Ok(file), |kind| Err(kind.error(path)))
     }
 
     /// The kind of the file, if it is not a kong.conf.
-    // RENAME: wrong_file_kind
-    pub fn is_other(&self) -> Option<NoKongConf> {
-        self.conf.as_conf().and_then(|_| NoKongConf::of(&self.text))
+    pub fn wrong_file_kind(&self) -> Option<WrongFileKind> {
+        self.conf
+            .as_conf()
+            .and_then(|_| WrongFileKind::of(&self.text))
     }
 
     /// As [`Self::read`], but starts a new file if there is none, because Kong may take all its settings from the
@@ -159,8 +158,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::read`], except `CONF_MISSING`.
-    // RENAME: read_or_new
-    pub fn read_or_begin(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
+    pub fn read_or_new(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         match Self::read(path, grammar) {
             Err(error) if error.code == Code::CONF_MISSING => Ok(Self {
                 conf: NodeConf::parse(NEW_FILE_TEXT, grammar)?,
@@ -182,8 +180,7 @@ impl ConfFile {
     /// # Errors
     /// Those of `mkdir` and `readdir`.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    // RENAME: plan_backup
-    pub fn backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
+    pub fn plan_backup(&self, backups: &Path) -> io::Result<Option<PathBuf>> {
         durable::make_directories(backups)?;
         let mut existing: Vec<PathBuf> = fs::read_dir(backups)?
             .filter_map(|entry| entry.ok().map(|entry| entry.path()))
@@ -212,11 +209,13 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::replace`].
-    // RENAME: replace_with_backup
-    pub fn replace_keeping(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
-        let copy = self.backup(backups).map_err(|e| self.not_written(&e))?;
+    pub fn replace_with_backup(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
+        let copy = self
+            .plan_backup(backups)
+            .map_err(|e| self.write_failure(&e))?;
         if let Some(copy) = copy {
-            durable::replace("conf.backup", &copy, &self.text).map_err(|e| self.not_written(&e))?;
+            durable::replace("conf.backup", &copy, &self.text)
+                .map_err(|e| self.write_failure(&e))?;
         }
         self.replace(text)
     }
@@ -240,7 +239,7 @@ impl ConfFile {
         let result = self
             .write_temporary(&temporary, text)
             .and_then(|()| self.ensure_unchanged(&place))
-            .and_then(|()| rename_durably(&temporary, &place).map_err(|e| self.not_written(&e)));
+            .and_then(|()| rename_durably(&temporary, &place).map_err(|e| self.write_failure(&e)));
 
         if result.is_err() {
             // Delete the temporary file, if it is still there.
@@ -253,9 +252,9 @@ impl ConfFile {
         let Some(place) = self.place() else {
             tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
             if let Some(directory) = self.target.parent() {
-                durable::make_directories(directory).map_err(|e| self.not_written(&e))?;
+                durable::make_directories(directory).map_err(|e| self.write_failure(&e))?;
             }
-            return Place::to_change(&self.target).map_err(|e| self.not_written(&e));
+            return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
         };
         // Kong's package gives root's links to Kong's user, so such a link must be followed to a real
         // kong.conf. That is safe, because this user cannot make another file of root look like one.
@@ -273,10 +272,10 @@ impl ConfFile {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = place.remove();
         let temporary = &place.pinned();
-        let failed = |error: io::Error| self.not_written(&error);
-        pass(STEP, "before").map_err(failed)?;
+        let failed = |error: io::Error| self.write_failure(&error);
+        fault_point(STEP, "before").map_err(failed)?;
         let mut file = place.create().map_err(failed)?;
-        faults::created(temporary);
+        faults::record_creation(temporary);
         file.write_all(text).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
         if (metadata.uid(), metadata.gid()) != self.owner {
@@ -291,11 +290,11 @@ impl ConfFile {
         }
         file.set_permissions(fs::Permissions::from_mode(self.mode))
             .map_err(failed)?;
-        faults::written(temporary);
-        pass(STEP, "written").map_err(failed)?;
+        faults::record_write(temporary);
+        fault_point(STEP, "written").map_err(failed)?;
         durable::sync(&file);
-        faults::synced(temporary);
-        pass(STEP, "synced").map_err(failed)
+        faults::record_sync(temporary);
+        fault_point(STEP, "synced").map_err(failed)
     }
 
     fn ensure_unchanged(&self, place: &Place) -> Result<(), Failure> {
@@ -313,8 +312,7 @@ impl ConfFile {
         Err(Failure::new(Code::CONF_CHANGED, message))
     }
 
-    // RENAME: write_failure
-    pub fn not_written(&self, error: &io::Error) -> Failure {
+    pub fn write_failure(&self, error: &io::Error) -> Failure {
         let path = self.target.display();
         let (code, hint) = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -338,20 +336,19 @@ impl ConfFile {
 }
 
 fn rename_durably(from: &Place, to: &Place) -> io::Result<()> {
-    durable::renamed(&from.pinned(), &to.pinned())?;
-    pass(STEP, "renamed")?;
+    durable::rename_unsynced(&from.pinned(), &to.pinned())?;
+    fault_point(STEP, "renamed")?;
     durable::sync_directory(&to.pinned_directory())?;
-    pass(STEP, "done")
+    fault_point(STEP, "done")
 }
 
 pub(crate) fn temporary_beside(target: &Place) -> Place {
-    target.beside(format!(".{}.kctl-new", target.name().display()))
+    target.sibling(format!(".{}.kctl-new", target.name().display()))
 }
 
 /// Deletes the temporary file that an agent left behind if it was killed during [`ConfFile::replace`].
-// RENAME: remove_leftover
-pub fn sweep(path: &Path) {
-    if let Ok(target) = Place::of(path) {
+pub fn remove_leftover(path: &Path) {
+    if let Ok(target) = Place::resolve(path) {
         // Usually there is none.
         let _ = temporary_beside(&target).remove();
     }

@@ -53,7 +53,7 @@ pub struct KongEnv {
 
 impl KongEnv {
     pub fn path(prefix: &Path, dialect: &Dialect) -> PathBuf {
-        prefix.join(dialect.prepared.unwrap_or(".kong_env"))
+        prefix.join(dialect.prepared_file.unwrap_or(".kong_env"))
     }
 
     /// # Errors
@@ -107,13 +107,16 @@ impl KongEnv {
     ///
     /// # Errors
     /// `PREFIX_DIFFERS` when the file names another directory.
-    // RENAME: from_legacy_conf
-    pub fn of(file: &ConfFile, prefix: &Path, dialect: Dialect) -> Result<Self, Failure> {
+    pub fn from_legacy_conf(
+        file: &ConfFile,
+        prefix: &Path,
+        dialect: Dialect,
+    ) -> Result<Self, Failure> {
         let conf = &file.conf;
         let working_dir = conf
             .get("nginx_working_dir")
             .unwrap_or_else(|| "/usr/local/kong/".into());
-        if !process::is_same(Path::new(&working_dir), prefix) {
+        if !process::is_same_path(Path::new(&working_dir), prefix) {
             let message = format!(
                 "the file's nginx_working_dir is {working_dir}, but the configured prefix is {}; make them equal",
                 prefix.display()
@@ -187,7 +190,7 @@ impl KongEnv {
     }
 
     pub fn home(&self) -> ConfigHome {
-        ConfigHome::of(|key| self.get(key))
+        ConfigHome::from_settings(|key| self.get(key))
     }
 
     pub fn database(&self) -> &str {
@@ -195,8 +198,7 @@ impl KongEnv {
     }
 
     /// A hash that is equal for nodes that share a database; empty without one.
-    // RENAME: datastore_hash
-    pub fn datastore(&self) -> String {
+    pub fn datastore_hash(&self) -> String {
         if self.home() != ConfigHome::Database {
             return String::new();
         }
@@ -212,8 +214,7 @@ impl KongEnv {
 
     /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share, or of the one that
     /// signs theirs.
-    // RENAME: cluster_hash
-    pub fn cluster(&self) -> String {
+    pub fn cluster_hash(&self) -> String {
         if self.role() == KongRole::Traditional {
             return String::new();
         }
@@ -313,7 +314,7 @@ impl KongEnv {
             // `path level`; `syslog:…` and `stderr` are not files.
             let name = value.split_whitespace().next().unwrap_or_default();
             let path = match name {
-                "stderr" => supervised::Stream::Error.copy(),
+                "stderr" => supervised::Stream::Error.copy_path(),
                 _ if name.is_empty() || name.starts_with("syslog:") => None,
                 _ => log_file::locate(prefix, name),
             };
@@ -362,8 +363,7 @@ impl KongEnv {
     }
 
     /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the file's hash.
-    // RENAME: has_vault_references
-    pub fn has_references(&self) -> bool {
+    pub fn has_vault_references(&self) -> bool {
         self.values
             .values()
             .any(|value| value.contains("{vault://"))
@@ -449,8 +449,7 @@ pub fn rendered_lua_path(prefix: &Path) -> Option<String> {
 
 /// Entries that `LUA_PATH` of the command that rendered `prefix` added to `lua_path`, the path of its settings. Kong's
 /// own executable may be a script that sets it.
-// RENAME: extra_lua_path_entries
-pub fn stray_lua_path(prefix: &Path, lua_path: &str) -> Vec<String> {
+pub fn extra_lua_path_entries(prefix: &Path, lua_path: &str) -> Vec<String> {
     let rendered = rendered_lua_path(prefix).unwrap_or_default();
     let tail = rendered.strip_prefix(lua_path).unwrap_or_default();
     tail.split(';')

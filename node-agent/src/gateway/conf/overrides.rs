@@ -28,8 +28,8 @@ pub fn check_directives(
     managed_names: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     let is_file_newer = conf.modified > prepared.modified;
-    let running = &prepared.dialect.expanded(&prepared.plugins()?) - managed_names;
-    let in_file = &prepared.dialect.expanded(&conf.conf.plugins()?) - managed_names;
+    let running = &prepared.dialect.expand_bundled(&prepared.plugins()?) - managed_names;
+    let in_file = &prepared.dialect.expand_bundled(&conf.conf.plugins()?) - managed_names;
     let only_running = Vec::from_iter(&running - &in_file);
     let only_in_file = Vec::from_iter(&in_file - &running);
 
@@ -87,7 +87,7 @@ pub fn check_servers(
     let (Some(in_file), Some(running)) = (file.conf.as_conf(), prepared.conf.as_conf()) else {
         return Ok(());
     };
-    let edits_servers = wanted.in_go().next().is_some() || !in_file.own_servers().is_empty();
+    let edits_servers = wanted.go_releases().next().is_some() || !in_file.own_servers().is_empty();
     if !edits_servers {
         return Ok(());
     }

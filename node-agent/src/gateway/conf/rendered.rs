@@ -46,7 +46,7 @@ impl NginxFiles {
         let real_prefix = prefix.to_string_lossy();
 
         let mut files = BTreeMap::new();
-        for name in names.filter(|name| is_kongs(name)) {
+        for name in names.filter(|name| is_rendered_by_kong(name)) {
             if let Some(text) = read(&scratch.join(&name)) {
                 files.insert(name, text.replace(&*scratch_prefix, &real_prefix));
             }
@@ -170,8 +170,7 @@ fn depends_on_plugins(directive: &Directive) -> bool {
 }
 
 /// Whether Kong renders a file of this name into its prefix.
-// RENAME: is_rendered_by_kong
-pub fn is_kongs(name: &str) -> bool {
+pub fn is_rendered_by_kong(name: &str) -> bool {
     let stem = name.strip_suffix(".conf").unwrap_or_default();
     matches!(stem, "nginx" | "nginx-inject") || stem.starts_with("nginx-kong")
 }

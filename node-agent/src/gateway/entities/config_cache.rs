@@ -60,7 +60,7 @@ pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> 
         .unwrap_or_default();
     let plugin_rows = rows.iter().filter(|(_, row)| row["name"] == plugin);
     plugin_rows
-        .map(|(id, row)| admin_api::entity(id, row, ""))
+        .map(|(id, row)| admin_api::entity_from_row(id, row, ""))
         .collect()
 }
 

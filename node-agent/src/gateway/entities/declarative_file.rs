@@ -45,7 +45,7 @@ impl DeclarativeFile {
         kong_rights: &Rights,
         known_targets: &KnownTargets,
     ) -> Result<Self, Failure> {
-        let target = Place::of(&path).map_err(|e| invalid(path.display(), e))?;
+        let target = Place::resolve(&path).map_err(|e| invalid(path.display(), e))?;
         known_targets
             .accept(&path, &target)
             .map_err(|e| invalid(path.display(), e))?;
@@ -115,7 +115,7 @@ impl DeclarativeFile {
     fn back_up_original(&self) -> io::Result<()> {
         let backup = self
             .target
-            .beside(format!("{}.before-kctl", self.target.name().display()));
+            .sibling(format!("{}.before-kctl", self.target.name().display()));
         if backup.metadata().is_ok() {
             return Ok(());
         }
@@ -140,7 +140,7 @@ impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
-        let current = Place::of(&file.path)
+        let current = Place::resolve(&file.path)
             .and_then(|place| place.open())
             .map_err(|e| unreadable(&file.path, e))?;
         if text_of(&current, &file.path)? != file.text {

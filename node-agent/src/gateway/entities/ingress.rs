@@ -14,8 +14,7 @@ const MAX_NAMED: usize = 10;
 const MAX_NAME_BYTES: usize = 253;
 
 /// Whether the controller made this row of the Admin API.
-// RENAME: is_from_controller
-pub fn owns(row: &Value) -> bool {
+pub fn is_from_controller(row: &Value) -> bool {
     tags(row).any(|tag| tag == MANAGED_TAG || tag.starts_with("k8s-name:"))
 }
 
@@ -83,7 +82,7 @@ impl Objects {
             Some(command) => {
                 self.commands.insert(command);
             }
-            None => self.has_unnamed |= owns(row),
+            None => self.has_unnamed |= is_from_controller(row),
         }
     }
 

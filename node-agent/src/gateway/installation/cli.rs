@@ -17,7 +17,7 @@ use super::locate;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::identity::Identity;
 use crate::gateway::logs::kong_messages;
-use crate::gateway::process::start_command::TEMPLATE;
+use crate::gateway::process::start_command::TEMPLATE_OPTION;
 use crate::gateway::process::{ProcessTree, supervised};
 use crate::gateway::scratch::inheritance::is_for_plugins;
 use crate::process_group::ProcessGroup;
@@ -51,11 +51,9 @@ pub struct Cli {
     /// Variables that every command gets: Kong's own, without its settings unless `run` has started it.
     pub variables: Environment,
     /// Prefix of the node's Kong, whose workers show the user of those in a scratch Kong.
-    // RENAME: node_prefix
-    pub node: Option<PathBuf>,
+    pub node_prefix: Option<PathBuf>,
     /// Commands run at a lower priority.
-    // RENAME: has_low_priority
-    pub gives_way: bool,
+    pub has_low_priority: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -72,20 +70,18 @@ impl CommandOutput {
     }
 
     /// Kong's own error message; empty if it printed none.
-    // RENAME: error_message
-    pub fn words(&self) -> String {
-        let words = kong_messages::sentence(&self.stderr);
+    pub fn error_message(&self) -> String {
+        let words = kong_messages::extract_message(&self.stderr);
         if words.is_empty() {
-            kong_messages::sentence(&self.stdout)
+            kong_messages::extract_message(&self.stdout)
         } else {
             words
         }
     }
 
     /// Why the command failed, for the end of a message.
-    // RENAME: failure_reason
-    pub fn quoted(&self) -> String {
-        match (self.words().as_str(), self.code) {
+    pub fn failure_reason(&self) -> String {
+        match (self.error_message().as_str(), self.code) {
             ("", Some(code)) => format!("exit code {code} without a message"),
             ("", None) => "ended by a signal without a message".into(),
             (words, _) => kong_messages::quote(words),
@@ -105,8 +101,8 @@ impl Cli {
             open_files: None,
             template: None,
             variables,
-            node: None,
-            gives_way: false,
+            node_prefix: None,
+            has_low_priority: false,
         }
     }
 
@@ -120,14 +116,13 @@ impl Cli {
     ///
     /// # Errors
     /// `CONF_UNREADABLE`.
-    // RENAME: check_can_read
-    pub fn check_reads(&self, conf: &Path) -> Result<(), Failure> {
+    pub fn check_can_read(&self, conf: &Path) -> Result<(), Failure> {
         if !self.identity.rights.is_denied(conf) {
             return Ok(());
         }
         let who = self
             .identity
-            .doubt()
+            .guess_note()
             .unwrap_or_else(|| format!("Kong runs as user {}", self.identity.rights.user));
         Err(Failure::new(
             Code::CONF_UNREADABLE,
@@ -168,18 +163,18 @@ impl Cli {
             .first()
             .is_some_and(|verb| RENDERING_COMMANDS.contains(verb));
         if renders_nginx_conf && let Some(path) = self.template_path() {
-            command.arg(TEMPLATE).arg(path);
+            command.arg(TEMPLATE_OPTION).arg(path);
         }
 
         let (child, group) =
             ProcessGroup::spawn(&mut command).map_err(|error| self.spawn_failure(&error))?;
-        if self.gives_way {
-            group.give_way();
+        if self.has_low_priority {
+            group.lower_priority();
         }
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(output)) => {
                 // Its daemon, if it started one, is in a session of its own.
-                group.keep();
+                group.detach();
                 Ok(output)
             }
             Ok(Err(error)) => Err(self.spawn_failure(&error)),

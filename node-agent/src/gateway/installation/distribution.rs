@@ -42,7 +42,7 @@ impl Distribution {
         dialect: &Dialect,
         timeout: Duration,
     ) -> Option<Self> {
-        if dialect.trials != PreflightSupport::ParseAndBoot {
+        if dialect.preflight_support != PreflightSupport::ParseAndBoot {
             return None;
         }
         let warn = |failure: &Failure| {
@@ -108,7 +108,10 @@ fn parse_list(output: &CommandOutput, key: &str, separator: char) -> Result<Vec<
         .lines()
         .find_map(|line| line.strip_prefix(key))
     else {
-        return Err(Failure::new(Code::KONG_NOT_RUNNABLE, output.quoted()));
+        return Err(Failure::new(
+            Code::KONG_NOT_RUNNABLE,
+            output.failure_reason(),
+        ));
     };
     Ok(line
         .split(separator)

@@ -12,8 +12,7 @@ use crate::gateway::process;
 use crate::process_group::DEFAULT_PATH;
 
 /// Kong's default.
-// RENAME: DEFAULT_PREFIX
-pub const PREFIX: &str = "/usr/local/kong";
+pub const DEFAULT_PREFIX: &str = "/usr/local/kong";
 
 /// Prefix of the running Kong; Kong's default prefix while none runs.
 ///
@@ -22,8 +21,8 @@ pub const PREFIX: &str = "/usr/local/kong";
 pub fn prefix() -> Result<PathBuf, Fault> {
     let why = match &Vec::from_iter(process::prefixes())[..] {
         [only] => return Ok(only.clone()),
-        [] if Path::new(PREFIX).is_dir() => return Ok(PREFIX.into()),
-        [] => format!("no Kong runs on this machine, and {PREFIX} does not exist"),
+        [] if Path::new(DEFAULT_PREFIX).is_dir() => return Ok(DEFAULT_PREFIX.into()),
+        [] => format!("no Kong runs on this machine, and {DEFAULT_PREFIX} does not exist"),
         several => {
             let all: Vec<_> = several
                 .iter()
@@ -38,7 +37,7 @@ pub fn prefix() -> Result<PathBuf, Fault> {
 /// The configuration file that Kong finds by itself. A Kong that takes all its settings from the environment has none;
 /// the agent then creates one at the first default path.
 pub fn conf() -> PathBuf {
-    let [first, second] = usual_confs();
+    let [first, second] = default_conf_paths();
     if !first.exists() && second.exists() {
         second
     } else {
@@ -47,16 +46,14 @@ pub fn conf() -> PathBuf {
 }
 
 /// Where Kong itself looks for its configuration, in its order. Tests put another directory in place of the machine's.
-// RENAME: default_conf_paths
-pub fn usual_confs() -> [PathBuf; 2] {
+pub fn default_conf_paths() -> [PathBuf; 2] {
     let etc = PathBuf::from(env::var_os("KCTL_TEST_ETC").unwrap_or_else(|| "/etc".into()));
     [etc.join("kong/kong.conf"), etc.join("kong.conf")]
 }
 
 /// Whether Kong finds the file without being given its path.
-// RENAME: is_default_conf_path
-pub fn is_usual(conf: &Path) -> bool {
-    usual_confs().iter().any(|usual| conf == usual)
+pub fn is_default_conf_path(conf: &Path) -> bool {
+    default_conf_paths().iter().any(|usual| conf == usual)
 }
 
 /// Kong's executable, in `PATH` or in the usual directories.

@@ -76,7 +76,7 @@ pub fn custom_plugins(conf: &[u8], dialect: &Dialect) -> Result<BTreeSet<String>
         .plugins()?
         .into_iter();
     Ok(names
-        .filter(|name| !matches!(name.as_str(), "bundled" | "core") && !dialect.has(name))
+        .filter(|name| !matches!(name.as_str(), "bundled" | "core") && !dialect.bundles(name))
         .collect())
 }
 
@@ -132,7 +132,7 @@ impl Migrations<'_> {
             record_unfinished()?;
             let output = self.run("up", &self.environment_for_planned()).await?;
             // Another node may have run them since the list was made.
-            let is_overtaken = output.words().contains("has pending migrations");
+            let is_overtaken = output.error_message().contains("has pending migrations");
             if !(output.succeeded() || is_overtaken) || Instant::now() > deadline {
                 return Err(command_failure(&output));
             }
@@ -211,7 +211,7 @@ fn foreign_migrations_failure(names: &str, verb: &str) -> Failure {
 }
 
 fn command_failure(output: &CommandOutput) -> Failure {
-    let message = output.words();
+    let message = output.error_message();
     // Kong reports faulty SQL as an error of its database too.
     let is_unreachable =
         kong_messages::is_about_database(&message) && !message.contains("failed to run migration");
@@ -220,5 +220,5 @@ fn command_failure(output: &CommandOutput) -> Failure {
     } else {
         Code::MIGRATIONS_FAILED
     };
-    Failure::new(code, output.quoted())
+    Failure::new(code, output.failure_reason())
 }

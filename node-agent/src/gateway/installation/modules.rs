@@ -93,11 +93,11 @@ fn select_in_root(
     rock_modules: &BTreeMap<&str, bool>,
     dialect: &Dialect,
 ) -> Vec<String> {
-    let known_kong = KnownKong::of_line(dialect.version.line());
+    let known_kong = KnownKong::of_line(dialect.version.major_minor());
     let custom_plugins: BTreeSet<&str> = modules
         .iter()
         .filter_map(|module| plugin_of(module))
-        .filter(|plugin| !dialect.has(plugin) && modules.contains(&handler_of(plugin)))
+        .filter(|plugin| !dialect.bundles(plugin) && modules.contains(&handler_of(plugin)))
         .collect();
     // A module without a rock counts as Kong's, unless a plugin was copied here by hand. People who
     // do that copy libraries too.
@@ -108,9 +108,9 @@ fn select_in_root(
     modules
         .iter()
         .filter(|module| match plugin_of(module) {
-            Some(plugin) if dialect.has(plugin) => true,
+            Some(plugin) if dialect.bundles(plugin) => true,
             Some(plugin) if custom_plugins.contains(plugin) => false,
-            _ if known_kong.has(module) => true,
+            _ if known_kong.has_module(module) => true,
             _ => rock_modules
                 .get(module.as_str())
                 .copied()

@@ -22,10 +22,10 @@ use crate::guarded;
 const REQUIRED_MODULES: [&str; 2] = ["handler", "schema"];
 
 /// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
-// RENAME: BUILTIN_LUA_PATH
-pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
+pub const BUILTIN_LUA_PATH: &str =
+    "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
-/// The errors of [`check`].
+/// The errors of [`check_plugin_files`].
 pub const FAILURES: [Code; 4] = [
     Code::FILES_MISSING,
     Code::FILES_SHADOWED,
@@ -67,8 +67,7 @@ pub fn absolute(lua_path: &str, directory: &Path) -> String {
 
 /// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths absolute, so that the
 /// test finds the same files as the node's own Kong does from `directory`.
-// RENAME: with_absolute_lua_path
-pub fn spelled_out(
+pub fn with_absolute_lua_path(
     environment: &Environment,
     conf: &[u8],
     grammar: Grammar,
@@ -99,8 +98,7 @@ pub fn spelled_out(
 ///
 /// # Errors
 /// One of [`FAILURES`].
-// RENAME: check_plugin_files
-pub fn check(
+pub fn check_plugin_files(
     lua_path: &str,
     working_dir: &Path,
     link_dir: Option<&Path>,
@@ -198,8 +196,7 @@ fn check_extra_is_found(
 
 /// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime). Unlike a file's
 /// mtime, only the system sets it.
-// RENAME: plugin_changed_at
-pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
+pub fn plugin_changed_at(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
     let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
     let directory = handler.parent()?;
     let steps = directory
@@ -227,13 +224,12 @@ fn newest_ctime(path: &Path) -> i64 {
 }
 
 /// Path in a link directory of the list of modules that come with a plugin but are outside its directory.
-// RENAME: extras_list_path
-pub(crate) fn extras_list(plugin: &PluginName) -> String {
+pub(crate) fn extras_list_path(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
 
 pub(crate) fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
-    let list = guarded::read(link_dir.join(extras_list(plugin))).ok();
+    let list = guarded::read(link_dir.join(extras_list_path(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok())
         .unwrap_or_default()
 }
@@ -306,7 +302,7 @@ mod tests {
         let (dir, name, release, link_dir) = installed_plugin();
         let path = path_of(&link_dir);
         assert_eq!(
-            check(
+            check_plugin_files(
                 &path,
                 dir.path(),
                 Some(&link_dir),
@@ -317,7 +313,7 @@ mod tests {
             Ok(())
         );
         assert_eq!(
-            check(&path, dir.path(), None, &name, &release, None),
+            check_plugin_files(&path, dir.path(), None, &name, &release, None),
             Ok(())
         );
     }
@@ -326,7 +322,7 @@ mod tests {
     fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
         let (dir, name, release, link_dir) = installed_plugin();
         let code = |path: &str, release: &ReleaseRef, worker: Option<&WorkerUser>| {
-            check(path, dir.path(), Some(&link_dir), &name, release, worker)
+            check_plugin_files(path, dir.path(), Some(&link_dir), &name, release, worker)
                 .unwrap_err()
                 .code
         };
@@ -371,7 +367,8 @@ mod tests {
     fn relative_entries_are_made_absolute_for_a_scratch_kong() {
         let path = |environment: &Environment, conf: &str, directory: &str| {
             let grammar = Grammar::default();
-            let found = spelled_out(environment, conf.as_bytes(), grammar, Path::new(directory));
+            let found =
+                with_absolute_lua_path(environment, conf.as_bytes(), grammar, Path::new(directory));
             found.get(LUA_PATH).cloned()
         };
         let no_variables = Environment::new();
@@ -410,13 +407,14 @@ mod tests {
         };
         let path = path_of(&link_dir);
         let code = |path: &str, release: &ReleaseRef| {
-            check(path, dir.path(), Some(&link_dir), &name, release, None).map_err(|f| f.code)
+            check_plugin_files(path, dir.path(), Some(&link_dir), &name, release, None)
+                .map_err(|f| f.code)
         };
         // Without the list, the modules do not belong to the plugin.
         assert_eq!(code(&path, &plain), Ok(()));
         assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
 
-        let list = link_dir.join(extras_list(&name));
+        let list = link_dir.join(extras_list_path(&name));
         fs::create_dir_all(list.parent().unwrap()).unwrap();
         fs::write(list, serde_json::to_string(&extras).unwrap()).unwrap();
         assert_eq!(code(&path, &release), Ok(()));

@@ -85,7 +85,7 @@ impl Manifest {
             find_kong_rock(dialect.version).or_else(|| find_kong_rock(dialect.version.core()))?;
         let bundled_handlers = self.owners.iter().filter(|(module, _)| {
             module.ends_with(".handler")
-                && plugin_of(module).is_some_and(|plugin| dialect.has(plugin))
+                && plugin_of(module).is_some_and(|plugin| dialect.bundles(plugin))
         });
 
         let mut rocks = KongRocks::new();

@@ -86,10 +86,10 @@ impl Changes for Kong {
             .unwrap_or_default();
         self.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
-        let (_, link_dir) = self.written()?;
+        let (_, link_dir) = self.read_configured_plugins()?;
         let is_first_change = link_dir.is_none();
         self.record_start_visibility(is_first_change, None);
-        self.arrange(wanted).await.map(drop)
+        self.configure_next_start(wanted).await.map(drop)
     }
 
     async fn enact(
@@ -106,7 +106,7 @@ impl Changes for Kong {
         // get, as a write does. The change goes on even if the data planes stay unknown.
         let remember_planes = tokio::time::timeout(
             self.optional_request_timeout(intent.purpose),
-            self.remember_planes(),
+            self.record_data_planes(),
         );
         let (dropped, _planes_result) =
             tokio::join!(self.find_dropped(wanted, before, intent), remember_planes);
@@ -121,7 +121,7 @@ impl Changes for Kong {
         Ok(())
     }
 
-    async fn tend_servers(&self) {
+    async fn maintain_servers(&self) {
         self.keep_or_remove_servers().await;
     }
 

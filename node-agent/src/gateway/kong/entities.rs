@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::Kong;
 use crate::durable;
 use crate::gateway::admin_api::AdminApi;
-use crate::gateway::{Entities, POSTED};
+use crate::gateway::{Entities, POSTED_CONFIG_NAME};
 
 #[async_trait]
 impl Entities for Kong {
@@ -28,13 +28,13 @@ impl Entities for Kong {
         }
     }
 
-    fn declared_in(&self) -> Option<String> {
+    fn declarative_source(&self) -> Option<String> {
         let prepared = self
             .read_prepared()
             .ok()
             .filter(|prepared| prepared.home() != ConfigHome::Database)?;
         let declared = self.read_declared_plugins(&prepared).ok().flatten();
-        Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
+        Some(declared.map_or_else(|| POSTED_CONFIG_NAME.to_owned(), |declared| declared.place))
     }
 
     async fn name_of(
@@ -46,7 +46,7 @@ impl Entities for Kong {
         self.entities_api()?.name_of(workspace, kind, id).await
     }
 
-    async fn may_detach(
+    async fn check_can_detach(
         &self,
         plugin: &PluginName,
         entities: &[Entity],
@@ -81,7 +81,7 @@ impl Entities for Kong {
     }
 
     /// Writes the baselines to disk, so that a restarted agent still has them.
-    async fn remember_planes(&self) -> Result<(), Failure> {
+    async fn record_data_planes(&self) -> Result<(), Failure> {
         let _recording_guard = self.detach_watches.recording.lock().await;
         let planes = self.data_planes().await?;
         let baselines = self.read_plane_baselines();
@@ -101,7 +101,7 @@ impl Entities for Kong {
         })
     }
 
-    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+    async fn find_late_data_planes(&self) -> Result<Vec<LatePlane>, Failure> {
         let planes = self.data_planes().await?;
         if planes.is_empty() {
             return Ok(Vec::new());

@@ -29,7 +29,7 @@ impl Runtime for Kong {
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
-    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+    async fn prove_running(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.detect_version().await?;
         self.unless_stopping(self.prove_current_state(wanted).await)
             .await

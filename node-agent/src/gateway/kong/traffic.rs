@@ -38,7 +38,7 @@ impl Traffic for Kong {
         }
     }
 
-    fn traffic(&self) -> Option<TrafficSample> {
+    fn sample_traffic(&self) -> Option<TrafficSample> {
         let prepared = self.prepared_for_samples()?;
         let tree = ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?;
         let sampler = &mut *self.sampler.lock();
@@ -51,7 +51,7 @@ impl Traffic for Kong {
         let is_first_sample = sampler.worker_set.is_none();
         self.follow_workers(sampler, &prepared, &tree);
         if is_first_sample {
-            sample.past = Some(self.read_history(sampler, &prepared, &tree));
+            sample.history = Some(self.read_history(sampler, &prepared, &tree));
         }
         sampler.read_into(&mut sample, &prepared, tree.master.pid);
         sample.is_counted = sampler.access_log.is_some() || !has_proxy(&prepared);
@@ -93,7 +93,7 @@ impl Kong {
     pub(super) fn prepared_for_samples(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
         let file = dialect
-            .prepared
+            .prepared_file
             .map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
         let stamp = installation::stamp([file]);
 
@@ -150,7 +150,7 @@ impl Kong {
         sample
             .crashes
             .retain(|crash| !sample.serving.contains(&crash.pid));
-        sample.predecessors = self.state_file.memory().replaced;
+        sample.predecessors = self.state_file.snapshot().replaced;
         sample.memory = sample
             .serving
             .iter()

@@ -78,8 +78,7 @@ pub struct LuaMessage<'a> {
     pub line: u32,
     /// Empty if the entry names none.
     pub function: &'a str,
-    // RENAME: text
-    pub words: &'a str,
+    pub text: &'a str,
 }
 
 impl<'a> Entry<'a> {
@@ -124,21 +123,18 @@ impl<'a> Entry<'a> {
     }
 
     /// The first line of the message, if a process wrote it outside of any request or timer.
-    // RENAME: process_message
-    pub fn of_process(&self) -> Option<&'a str> {
+    pub fn process_message(&self) -> Option<&'a str> {
         (!self.has_connection).then(|| first_line(self.message))
     }
 
     /// Whether the entry is about a request. A cut-off entry counts too, because it may have lost its context.
-    // RENAME: is_about_request
-    pub fn is_of_request(&self) -> bool {
+    pub fn is_about_request(&self) -> bool {
         let names_client = CLIENT_MARKS.iter().any(|mark| self.context.contains(mark));
         self.has_connection && (names_client || self.text.len() + 1 >= MAX_ENTRY_BYTES)
     }
 
     /// Reads `[lua] init.lua:12: function(): words`.
-    // RENAME: parse_ngx_log
-    pub fn of_ngx_log(&self) -> Option<LuaMessage<'a>> {
+    pub fn parse_ngx_log(&self) -> Option<LuaMessage<'a>> {
         let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
         let (file, line) = source.split_once(':')?;
@@ -150,20 +146,19 @@ impl<'a> Entry<'a> {
             file,
             line: line.parse().ok()?,
             function,
-            words,
+            text: words,
         })
     }
 
     /// Reads `[kong] init.lua:12 words`. A plugin's words begin with its name in brackets.
-    // RENAME: parse_kong_log
-    pub fn of_kong_log(&self) -> Option<LuaMessage<'a>> {
+    pub fn parse_kong_log(&self) -> Option<LuaMessage<'a>> {
         let (source, words) = self.message.strip_prefix("[kong] ")?.split_once(' ')?;
         let (file, line) = source.split_once(':')?;
         Some(LuaMessage {
             file,
             line: line.parse().ok()?,
             function: "",
-            words,
+            text: words,
         })
     }
 
@@ -262,7 +257,7 @@ pub fn entries(text: &str) -> Vec<Entry<'_>> {
 pub fn without_requests(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
-    for entry in entries(text).into_iter().filter(Entry::is_of_request) {
+    for entry in entries(text).into_iter().filter(Entry::is_about_request) {
         if let Some((before, after)) = rest.split_once(entry.text) {
             kept.push_str(before);
             rest = after;

@@ -113,7 +113,7 @@ impl ErrorLog {
             .collect();
         let mut errors = Vec::new();
         for entry in entry::entries(&entry::decode(&bytes)) {
-            if let Some(error) = finding(&entry)
+            if let Some(error) = classify_error(&entry)
                 && !self.ignored.contains(&entry.pid)
                 && is_writer(entry.pid)
             {
@@ -129,15 +129,13 @@ impl ErrorLog {
 pub struct Crash {
     pub pid: i32,
     /// Such as `on signal 11`.
-    // RENAME: cause
-    pub how: String,
+    pub cause: String,
 }
 
 /// The crash that `master` reports in an entry.
-// RENAME: parse_crash
-pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
+pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     let (pid, how) = entry
-        .of_process()?
+        .process_message()?
         .strip_prefix("worker process ")?
         .split_once(" exited ")?;
     if entry.pid != master || how == "with code 0" {
@@ -145,23 +143,23 @@ pub fn crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
     }
     Some(Crash {
         pid: pid.parse().ok()?,
-        how: how.chars().take(MAX_CRASH_CHARS).collect(),
+        cause: how.chars().take(MAX_CRASH_CHARS).collect(),
     })
 }
 
 /// Whether nginx announces new workers, as it does after a start or a successful reload.
 pub fn starts_workers(entry: &Entry<'_>) -> bool {
-    entry.of_process() == Some("start worker processes")
+    entry.process_message() == Some("start worker processes")
 }
 
 /// Whether nginx or Kong's balancer says in the entry that an upstream failed.
 pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
-    if entry.level != Level::Error || !entry.is_of_request() {
+    if entry.level != Level::Error || !entry.is_about_request() {
         return false;
     }
-    if let Some(lua) = entry.of_ngx_log() {
+    if let Some(lua) = entry.parse_ngx_log() {
         return matches!(lua.file, "init.lua" | "balancer.lua")
-            && lua.words.starts_with("DNS resolution failed");
+            && lua.text.starts_with("DNS resolution failed");
     }
     let text = entry::first_line(entry.message);
     CONNECTION_FAILURES
@@ -171,18 +169,17 @@ pub(crate) fn blames_upstream(entry: &Entry<'_>) -> bool {
 }
 
 /// Why Kong could not rebuild its plugins iterator, if the entry says so.
-// RENAME: parse_iterator_failure
-pub fn stale_iterator(entry: &Entry<'_>) -> Option<String> {
-    let lua = entry.of_ngx_log()?;
+pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<String> {
+    let lua = entry.parse_ngx_log()?;
     // Kong's file is a `handler.lua`, like that of every plugin.
-    if entry.is_of_request() && lua.function != "get_updated_plugins_iterator" {
+    if entry.is_about_request() && lua.function != "get_updated_plugins_iterator" {
         return None;
     }
     let (_, why) = lua
-        .words
+        .text
         .strip_prefix("could not rebuild plugins iterator")?
         .split_once(": ")?;
-    Some(kong_messages::sentence(
+    Some(kong_messages::extract_message(
         why.split(" (stale plugins").next()?,
     ))
 }
@@ -199,8 +196,7 @@ pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
 /// Kong's time zone may differ from that of this process.
-// RENAME: recent_entries
-pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
+pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
     let entries = entry::entries(text);
     let last = entries.last().and_then(Entry::time);
     entries.into_iter().filter(move |entry| {
@@ -211,15 +207,14 @@ pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
 
 /// The text of an entry that Kong's own `init.lua` logged.
 fn kong_init_message<'a>(entry: &Entry<'a>) -> Option<&'a str> {
-    let message = entry.of_ngx_log()?;
-    (message.file == "init.lua").then_some(message.words)
+    let message = entry.parse_ngx_log()?;
+    (message.file == "init.lua").then_some(message.text)
 }
 
 /// Classifies an entry that shows a failed start or reload; `None` for any other.
-// RENAME: classify_error
-pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
+pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
     let starts_with = |text: &str| entry.message.starts_with(text);
-    let message = || kong_messages::sentence(entry.message);
+    let message = || kong_messages::extract_message(entry.message);
     match entry.level {
         Level::Error if starts_with("init_by_lua error: ") => {
             Some(LoggedError::InitFailed(message()))
@@ -240,12 +235,12 @@ pub fn finding(entry: &Entry<'_>) -> Option<LoggedError> {
             let reason = rest
                 .strip_prefix("; this node must be restarted (")
                 .unwrap_or(rest);
-            Some(LoggedError::Unsafe(kong_messages::sentence(
+            Some(LoggedError::Unsafe(kong_messages::extract_message(
                 reason.strip_suffix(')').unwrap_or(reason),
             )))
         }
-        Level::Emerg => Some(LoggedError::Emergency(kong_messages::sentence(
-            entry.of_process()?,
+        Level::Emerg => Some(LoggedError::Emergency(kong_messages::extract_message(
+            entry.process_message()?,
         ))),
         _ => None,
     }
@@ -311,7 +306,8 @@ mod tests {
         let text = "2026/11/20 23:58:00 [error] 1#0: a\n\
                     2026/11/20 23:59:40 [error] 1#0: b\n\
                     2026/11/21 00:00:10 [error] 1#0: c\n";
-        let count_after = |idle_seconds| recent(text, Duration::from_secs(idle_seconds)).count();
+        let count_after =
+            |idle_seconds| recent_entries(text, Duration::from_secs(idle_seconds)).count();
         assert_eq!(count_after(0), 2);
         assert_eq!(count_after(40), 1);
         assert_eq!(count_after(61), 0);
@@ -330,7 +326,7 @@ mod tests {
 
     #[test]
     fn errors_are_classified() {
-        let classify = |text| finding(&Entry::parse(text).unwrap());
+        let classify = |text| classify_error(&Entry::parse(text).unwrap());
         let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: admin_content(): unsafe request processing due to \
             earlier initialization errors; this node must be restarted (failed to execute the \"init_worker\" handler for plugin \
             \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";

@@ -6,8 +6,7 @@ use kctl_shared::codes::Code;
 const MAX_CHARS: usize = 1000;
 
 /// In a message, kctl's own words stand before this and Kong's after it.
-// RENAME: QUOTE_PREFIX
-pub const SAID: &str = "Kong said: ";
+pub const QUOTE_PREFIX: &str = "Kong said: ";
 
 /// Markers right before the actual message; the last one in the text wins.
 const START_MARKERS: [&str; 6] = [
@@ -40,8 +39,7 @@ const CORE_PATHS: [&str; 7] = [
 
 /// The actual error message on one line, without the places in Kong's own files, the traceback and the list of searched
 /// paths.
-// RENAME: extract_message
-pub fn sentence(text: &str) -> String {
+pub fn extract_message(text: &str) -> String {
     let start = START_MARKERS
         .iter()
         .filter_map(|marker| text.rfind(marker).map(|i| i + marker.len()))
@@ -69,12 +67,14 @@ pub fn sentence(text: &str) -> String {
 
 /// Marks `message` as Kong's own. Nothing may be appended to the result.
 pub fn quote(message: &str) -> String {
-    format!("{SAID}{message}")
+    format!("{QUOTE_PREFIX}{message}")
 }
 
 /// Reverses [`quote`]: returns Kong's words, and whatever follows them in `message`.
 pub fn find_quotation(message: &str) -> Option<&str> {
-    message.split_once(SAID).map(|(_, quotation)| quotation)
+    message
+        .split_once(QUOTE_PREFIX)
+        .map(|(_, quotation)| quotation)
 }
 
 /// The text after the last `Error: ` at the beginning of a line.
@@ -188,7 +188,7 @@ mod tests {
         let stderr = "Error: /k/share/lua/5.1/kong/cmd/start.lua:99: nginx: [error] init_by_lua error: /k/share/lua/5.1/kong/init.lua:708: \
             error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed;\nno plugin found\n\
             stack traceback:\n\t[C]: in function 'assert'\n\n\n  Run with --v (verbose) or --vv (debug) for more details\n";
-        let message = sentence(stderr);
+        let message = extract_message(stderr);
         assert_eq!(
             message,
             "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed; no plugin found"
@@ -204,7 +204,7 @@ mod tests {
         let stderr = "Error: error loading module 'kong.plugins.broken.handler':\n/x/kong/plugins/broken/handler.lua:1: module \
             'no.such.module' not found:\n\tno field package.preload['no.such.module']\n\tno file '/x/no/such/module.lua'\n\
             stack traceback:\n\t[C]: in function 'require'\n";
-        let message = sentence(stderr);
+        let message = extract_message(stderr);
         assert_eq!(
             message,
             "error loading module 'kong.plugins.broken.handler': /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
@@ -221,13 +221,13 @@ mod tests {
             execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom; this node must be \
             restarted, context: init_worker_by_lua*";
         assert_eq!(
-            sentence(line),
+            extract_message(line),
             "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom"
         );
         let line = "2026/11/21 02:27:23 [error] 12785#0: *2 lua entry thread aborted: runtime error: /k/kong/tools/module.lua:29: error \
             loading module 'kong.plugins.broken.api':\n/x/kong/plugins/broken/api.lua:1: golden api boom\nstack traceback:\ncoroutine 0:";
         assert_eq!(
-            sentence(line),
+            extract_message(line),
             "error loading module 'kong.plugins.broken.api': /x/kong/plugins/broken/api.lua:1: golden api boom"
         );
     }

@@ -123,7 +123,7 @@ impl LogFile {
 
 /// The file of the log that a setting names; `None` if Kong's master may not read it.
 pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
-    let path = supervised::readable(prefix.join(name));
+    let path = supervised::readable_log_path(prefix.join(name));
     if supervised::is_copy(&path) {
         return Some(path);
     }
@@ -134,7 +134,7 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
         return Some(path).filter(|path| !tree.rights.is_denied(path));
     }
     // Root's master writes through a link of Kong's user even to a file that this user may not read.
-    match Place::of(&path) {
+    match Place::resolve(&path) {
         Ok(place) if place.has_foreign_link() => Some(place.real_path()),
         _ => Some(path),
     }

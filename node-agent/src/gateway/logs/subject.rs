@@ -45,8 +45,7 @@ impl Pattern {
 }
 
 /// The plugin that a message of Kong is about.
-// RENAME: find_plugin_name
-pub fn subject(message: &str) -> Option<String> {
+pub fn find_plugin_name(message: &str) -> Option<String> {
     PATTERNS
         .iter()
         .filter_map(|pattern| pattern.find_name(message))
@@ -91,7 +90,7 @@ mod tests {
             ),
             ("attempt to index upvalue 'kong'", None),
         ] {
-            assert_eq!(subject(message).as_deref(), name, "{message}");
+            assert_eq!(find_plugin_name(message).as_deref(), name, "{message}");
         }
     }
 }

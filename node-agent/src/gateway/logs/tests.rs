@@ -141,16 +141,16 @@ struct Conclusions {
 fn conclude(entry: &entry::Entry<'_>) -> Conclusions {
     let mut plugin_error = uncaught::parse(entry, KongVersion::new(3, 9, 1), &[]);
     if let Some(error) = &mut plugin_error {
-        error.words.clear();
+        error.message.clear();
     }
     Conclusions {
         // A runtime error only explains a failure that the Admin API has already shown.
-        load_error: error_log::finding(entry)
+        load_error: error_log::classify_error(entry)
             .filter(|error| !matches!(error, LoggedError::Runtime(_))),
-        crash: error_log::crash(entry, MASTER),
+        crash: error_log::parse_crash(entry, MASTER),
         starts_workers: error_log::starts_workers(entry),
         blames_upstream: error_log::blames_upstream(entry),
-        stale_iterator: error_log::stale_iterator(entry),
+        stale_iterator: error_log::parse_iterator_failure(entry),
         plugin_error,
     }
 }

@@ -30,7 +30,7 @@ struct InitLines {
 
 impl InitLines {
     fn of(kong: KongVersion) -> Option<Self> {
-        let (logs_error, calls_plugins) = match kong.line() {
+        let (logs_error, calls_plugins) = match kong.major_minor() {
             (2, 8) => (297, [316, 326]),
             (3, 0) => (290, [322, 341]),
             (3, 1) => (333, [292, 374]),
@@ -61,8 +61,7 @@ pub struct UncaughtError {
     /// Empty if Lua named no file.
     pub file: String,
     pub line: u32,
-    // RENAME: message
-    pub words: String,
+    pub message: String,
 }
 
 /// A Lua file of a plugin, with its path below a Lua root.
@@ -84,14 +83,16 @@ impl Module {
 }
 
 /// The warning or error that a plugin logged with `kong.log`, if the entry is one.
-// RENAME: parse_plugin_log
-pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
+pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<UncaughtError> {
     if entry.level < Level::Warn {
         return None;
     }
     let LuaMessage {
-        file, line, words, ..
-    } = entry.of_kong_log()?;
+        file,
+        line,
+        text: words,
+        ..
+    } = entry.parse_kong_log()?;
     let (plugin, words) = words.strip_prefix('[')?.split_once("] ")?;
     let words = scrub_request_data(first_line(words), entry);
     Some(UncaughtError {
@@ -99,7 +100,7 @@ pub fn logged(entry: &Entry<'_>) -> Option<UncaughtError> {
         plugin: printable(plugin),
         file: printable(file),
         line,
-        words,
+        message: words,
     })
 }
 
@@ -140,7 +141,7 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
         plugin: plugin.into(),
         file: printable(file),
         line,
-        words,
+        message: words,
     })
 }
 
@@ -174,11 +175,8 @@ fn plugin_frames<'a>(
 /// Plugin and error of the phases that Kong guards itself: `access` and `configure`.
 fn parse_caught_error<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<(&'a str, &'a str)> {
     let LuaMessage {
-        file,
-        line,
-        words: text,
-        ..
-    } = entry.of_kong_log()?;
+        file, line, text, ..
+    } = entry.parse_kong_log()?;
     if file == "plugins_iterator.lua" {
         let (plugin, error) = text
             .strip_prefix("failed to execute plugin '")?

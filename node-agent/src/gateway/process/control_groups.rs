@@ -11,18 +11,16 @@ use procfs::process::{MountInfo, Process};
 
 /// The error of a move: the process stays in `group`.
 #[derive(Debug)]
-// RENAME: MoveError
-pub struct Stray {
+pub struct MoveError {
     pub group: String,
-    // RENAME: cause
-    pub why: io::Error,
+    pub cause: io::Error,
 }
 
 /// Moves `pid` to `other` in each hierarchy where they differ. Either may have ended.
 ///
 /// # Errors
 /// Only for a hierarchy by which systemd ends processes. The others limit resources.
-pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
+pub fn join(pid: i32, other: i32) -> Result<(), MoveError> {
     let targets = groups_of(other);
     let mut outcome = Ok(());
     for group in groups_of(pid) {
@@ -37,9 +35,9 @@ pub fn join(pid: i32, other: i32) -> Result<(), Stray> {
             && why.raw_os_error() != Some(libc::ESRCH)
             && is_used_by_systemd(&group)
         {
-            outcome = Err(Stray {
+            outcome = Err(MoveError {
                 group: group.pathname,
-                why,
+                cause: why,
             });
         }
     }

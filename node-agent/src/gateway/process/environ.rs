@@ -20,7 +20,7 @@ pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
     let Ok(environment) = parent.and_then(|parent| parent.environ()) else {
         return Vec::new();
     };
-    in_text(environment).collect()
+    utf8_variables(environment).collect()
 }
 
 /// The variables that a master was started with; `None` if the agent may not read its memory.
@@ -66,8 +66,7 @@ fn read_variable(mut memory: &File, address: u64) -> Option<(String, String)> {
 }
 
 /// The variables whose names and values are valid UTF-8.
-// RENAME: utf8_variables
-pub fn in_text(
+pub fn utf8_variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> impl Iterator<Item = (String, String)> {
     environment

@@ -26,8 +26,7 @@ pub const RECENT_MS: u64 = 60_000;
 /// Kong starts a server with its new workers. The server gets this time to listen.
 const START_TIME: Duration = Duration::from_secs(5);
 /// Where Kong looks for a program that no setting names.
-// RENAME: DEFAULT_PROGRAM_DIR
-pub const PROGRAMS: &str = "/usr/local/bin";
+pub const DEFAULT_PROGRAM_DIR: &str = "/usr/local/bin";
 /// Bytes at the end of a log that are searched for exits.
 const LOG_TAIL: u64 = 256 << 10;
 
@@ -44,17 +43,18 @@ pub struct PluginServer {
 
 impl PluginServer {
     /// The [`Server`] behind these settings, if kctl manages it.
-    // RENAME: managed_server
-    pub fn own(&self) -> Option<Server> {
+    pub fn managed_server(&self) -> Option<Server> {
         Server::of_query(self.query.as_deref()?)
     }
 
     /// The same with a query command that starts nothing.
     #[must_use]
-    // RENAME: with_passive_query
-    pub fn passive(self) -> Self {
+    pub fn with_passive_query(self) -> Self {
         Self {
-            query: self.own().map(|own| own.passive_query()).or(self.query),
+            query: self
+                .managed_server()
+                .map(|own| own.passive_query())
+                .or(self.query),
             ..self
         }
     }
@@ -66,7 +66,7 @@ pub fn configured(
     kong: KongVersion,
 ) -> Vec<PluginServer> {
     let setting = |key: &str| setting(key).filter(|value| !value.is_empty());
-    let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::PREFIX.into()));
+    let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::DEFAULT_PREFIX.into()));
 
     let names = setting("pluginserver_names").unwrap_or_default();
     let servers: Vec<_> = names
@@ -75,7 +75,7 @@ pub fn configured(
         .filter(|name| !matches!(*name, "" | "off"))
         .map(|name| named_server(name.to_lowercase(), setting, &prefix, kong))
         .collect();
-    if servers.is_empty() && kong.line() < (3, 0) {
+    if servers.is_empty() && kong.major_minor() < (3, 0) {
         return Vec::from_iter(legacy_go_server(setting, &prefix));
     }
     servers
@@ -88,11 +88,11 @@ fn named_server(
     prefix: &Path,
     kong: KongVersion,
 ) -> PluginServer {
-    let (socket_dir, default_query) = if kong.line() >= (3, 9) {
+    let (socket_dir, default_query) = if kong.major_minor() >= (3, 9) {
         (prefix, find_program(&name).map(|path| path + " -dump"))
     } else {
         (
-            Path::new(locate::PREFIX),
+            Path::new(locate::DEFAULT_PREFIX),
             find_program(&format!("query_{name}")),
         )
     };
@@ -106,7 +106,7 @@ fn named_server(
 }
 
 fn find_program(name: &str) -> Option<String> {
-    let path = format!("{PROGRAMS}/{name}");
+    let path = format!("{DEFAULT_PROGRAM_DIR}/{name}");
     Path::new(&path).exists().then_some(path)
 }
 
@@ -116,7 +116,8 @@ fn legacy_go_server(
     prefix: &Path,
 ) -> Option<PluginServer> {
     let directory = setting("go_plugins_dir").filter(|directory| directory != "off")?;
-    let exe = setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
+    let exe =
+        setting("go_pluginserver_exe").unwrap_or(format!("{DEFAULT_PROGRAM_DIR}/go-pluginserver"));
     Some(PluginServer {
         name: "go-pluginserver".into(),
         socket: prefix.join("go_pluginserver.sock"),
@@ -157,8 +158,7 @@ pub fn start_time_left(tree: &ProcessTree) -> Duration {
 
 /// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
 /// `directory`.
-// RENAME: find_outages
-pub async fn outages(
+pub async fn find_outages(
     prepared: &KongEnv,
     tree: &ProcessTree,
     prefix: &Path,
@@ -173,7 +173,7 @@ pub async fn outages(
     let exits = read_recent_exits(prepared, tree, prefix);
     let mut outages = Vec::new();
     for server in servers {
-        let managed_server = server.own();
+        let managed_server = server.managed_server();
         let PluginServer { name, socket, .. } = server;
         let is_dead = is_dead(&directory.join(&socket)).await;
         let problem = match (&managed_server, exits.get(&name)) {
@@ -220,7 +220,7 @@ fn read_recent_exits(
     let mut exits = BTreeMap::new();
     for log in prepared.error_logs(prefix) {
         let (text, idle) = error_log::tail(&log, LOG_TAIL);
-        for exit in error_log::recent(&text, idle).filter_map(parse_exit) {
+        for exit in error_log::recent_entries(&text, idle).filter_map(parse_exit) {
             // An old worker ends its server on purpose.
             if tree.serving().any(|worker| worker.pid == exit.worker) {
                 exits.insert(exit.server.to_owned(), exit.cause.to_owned());
@@ -242,7 +242,7 @@ async fn is_dead(socket: &Path) -> bool {
 }
 
 fn effect_on_requests(kong: KongVersion) -> String {
-    if kong.line() < (3, 8) {
+    if kong.major_minor() < (3, 8) {
         return format!("while it is down, Kong {kong} lets requests through without its plugins");
     }
     "while it is down, requests get 500 from a plugin in Go, and pass without one in Python or JavaScript"
@@ -261,9 +261,9 @@ fn parse_exit(entry: Entry<'_>) -> Option<Exit<'_>> {
     // Kong also logs what a server prints, but without this beginning.
     let text = first_line(
         entry
-            .of_kong_log()
+            .parse_kong_log()
             .filter(|lua| lua.file == "process.lua")?
-            .words,
+            .text,
     );
     let text = text
         .strip_prefix("[pluginserver] ")

@@ -12,8 +12,7 @@ use tokio::net::UnixStream;
 use super::ProcessTree;
 use crate::guarded::Place;
 
-// RENAME: remove_all
-pub async fn sweep(prefix: &Path) {
+pub async fn remove_all(prefix: &Path) {
     if ProcessTree::of(prefix).is_some() {
         return;
     }

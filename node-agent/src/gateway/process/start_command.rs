@@ -10,8 +10,7 @@ use crate::gateway::process;
 use crate::guarded;
 
 /// Kong's option for a custom nginx template.
-// RENAME: TEMPLATE_OPTION
-pub const TEMPLATE: &str = "--nginx-conf";
+pub const TEMPLATE_OPTION: &str = "--nginx-conf";
 /// A program that starts Kong can copy the pid file here, to state that it set no `KONG_…` variables.
 const PLAIN_START: &str = "pids/plain-start.pid";
 
@@ -20,7 +19,7 @@ fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
         .map(|unit| unit.commands())
         .unwrap_or_default();
     if let Some(tree) = tree {
-        commands.extend(process::commands_above(tree.master.pid));
+        commands.extend(process::ancestor_commands(tree.master.pid));
     }
     commands
 }
@@ -36,14 +35,12 @@ pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
 
 /// Reads `--nginx-conf PATH` or `--nginx-conf=PATH`.
 fn template_in(words: &[String]) -> Option<&str> {
-    let path =
-        words
-            .iter()
-            .enumerate()
-            .find_map(|(at, word)| match word.strip_prefix(TEMPLATE)? {
-                "" => words.get(at + 1).map(String::as_str),
-                joined => joined.strip_prefix('='),
-            });
+    let path = words.iter().enumerate().find_map(|(at, word)| {
+        match word.strip_prefix(TEMPLATE_OPTION)? {
+            "" => words.get(at + 1).map(String::as_str),
+            joined => joined.strip_prefix('='),
+        }
+    });
     path.map(|path| path.trim_matches(['"', '\'', ';']))
 }
 

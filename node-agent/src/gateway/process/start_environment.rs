@@ -33,7 +33,7 @@ const READ_BY_KONG: [&str; 8] = [
 
 /// Variables of this process.
 pub fn own() -> Variables {
-    process::in_text(std::env::vars_os())
+    process::utf8_variables(std::env::vars_os())
         .filter(|(key, _)| key.starts_with("KONG_"))
         .collect()
 }
@@ -82,14 +82,13 @@ fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
 
 /// Variables that Kong needs at its start besides its settings. Kong's user can write `main_env`, so
 /// if the agent is root and Kong is not, the values never come from the agent's environment.
-// RENAME: restart_variables
-pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
+pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
     let worker_variables: Vec<&str> = passed_to_workers(main_env).collect();
     let needed = |key: &str| worker_variables.contains(&key) || READ_BY_KONG.contains(&key);
     let mut variables = if identity.rights.drops_root() {
         identity.variables.clone()
     } else {
-        process::in_text(std::env::vars_os()).collect()
+        process::utf8_variables(std::env::vars_os()).collect()
     };
     variables.retain(|key, _| needed(key));
     variables
@@ -99,8 +98,7 @@ pub fn to_restart_with(main_env: &str, identity: &Identity) -> Variables {
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.
-// RENAME: check_can_restart
-pub fn can_restart(
+pub fn check_can_restart(
     tree: Option<&ProcessTree>,
     main_env: &str,
     identity: &Identity,
@@ -111,7 +109,7 @@ pub fn can_restart(
         needed.extend(names.filter(|name| READ_BY_KONG.contains(&name.as_str())));
     }
 
-    let available = to_restart_with(main_env, identity);
+    let available = restart_variables(main_env, identity);
     let missing: Vec<String> = needed
         .into_iter()
         .filter(|key| !available.contains_key(key))
@@ -130,8 +128,7 @@ pub fn can_restart(
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`.
-// RENAME: check_no_override
-pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
+pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
     if wanted.listed.is_empty() {
         return Ok(());
     }
@@ -162,7 +159,7 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
     // These variables are rejected whatever their value is.
     let mut forbidden = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     forbidden.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
-    if wanted.in_go().next().is_some() {
+    if wanted.go_releases().next().is_some() {
         forbidden.push(variable(servers::NAMES));
     }
     match forbidden
@@ -184,15 +181,15 @@ mod tests {
 
     #[test]
     fn a_restart_that_would_lose_a_variable_is_refused() {
-        let refused = can_restart(
+        let refused = check_can_restart(
             None,
             "PATH; env KCTL_NOWHERE; env GIVEN=1",
             &Identity::own(),
         )
         .unwrap_err();
         assert!(refused.message.contains("with KCTL_NOWHERE,"), "{refused}");
-        assert_eq!(can_restart(None, "PATH", &Identity::own()), Ok(()));
-        assert!(to_restart_with("PATH", &Identity::own()).contains_key("PATH"));
+        assert_eq!(check_can_restart(None, "PATH", &Identity::own()), Ok(()));
+        assert!(restart_variables("PATH", &Identity::own()).contains_key("PATH"));
     }
 
     #[test]
@@ -204,23 +201,30 @@ mod tests {
         };
         let only_variable =
             |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
-        let failure = check(&only_variable("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
+        let failure =
+            check_no_override(&only_variable("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
         assert!(
             failure.message.ends_with("KONG_PLUGINS=bundled,hello"),
             "{failure}"
         );
         assert_eq!(
-            check(&only_variable("KONG_PLUGINS", "bundled, hello"), &wanted),
+            check_no_override(&only_variable("KONG_PLUGINS", "bundled, hello"), &wanted),
             Ok(())
         );
-        assert!(check(&only_variable("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
+        assert!(
+            check_no_override(&only_variable("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted)
+                .is_err()
+        );
         assert_eq!(
-            check(
+            check_no_override(
                 &only_variable("KONG_LUA_PACKAGE_PATH", "/x/?.lua"),
                 &WantedPlugins::default()
             ),
             Ok(())
         );
-        assert_eq!(check(&only_variable("KONG_PG_HOST", "db"), &wanted), Ok(()));
+        assert_eq!(
+            check_no_override(&only_variable("KONG_PG_HOST", "db"), &wanted),
+            Ok(())
+        );
     }
 }

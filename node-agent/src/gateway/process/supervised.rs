@@ -34,8 +34,7 @@ impl Stream {
         }
     }
 
-    // RENAME: copy_path
-    pub fn copy(self) -> Option<PathBuf> {
+    pub fn copy_path(self) -> Option<PathBuf> {
         std::env::var_os(self.variable()).map(PathBuf::from)
     }
 
@@ -49,13 +48,13 @@ impl Stream {
 }
 
 pub fn is_supervised() -> bool {
-    Stream::Error.copy().is_some()
+    Stream::Error.copy_path().is_some()
 }
 
 pub fn is_copy(path: &Path) -> bool {
     Stream::ALL
         .into_iter()
-        .filter_map(Stream::copy)
+        .filter_map(Stream::copy_path)
         .any(|copy| copy == path)
 }
 
@@ -64,19 +63,18 @@ pub fn environment() -> Variables {
     if !is_supervised() {
         return Variables::new();
     }
-    process::in_text(std::env::vars_os())
+    process::utf8_variables(std::env::vars_os())
         .filter(|(name, _)| !name.starts_with("KCTL_"))
         .collect()
 }
 
 /// The copy if `log` is a standard stream of Kong or a link to one, and otherwise `log`.
-// RENAME: readable_log_path
-pub fn readable(log: PathBuf) -> PathBuf {
+pub fn readable_log_path(log: PathBuf) -> PathBuf {
     if !is_supervised() {
         return log;
     }
     find_stream(log.clone())
-        .and_then(Stream::copy)
+        .and_then(Stream::copy_path)
         .unwrap_or(log)
 }
 

@@ -89,7 +89,7 @@ impl Unit {
 
     fn starts(&self, prefix: &Path) -> bool {
         let is_prefix_option =
-            |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
+            |pair: &[String]| pair[0] == "-p" && process::is_same_path(Path::new(&pair[1]), prefix);
         self.is_loaded()
             && self
                 .commands()

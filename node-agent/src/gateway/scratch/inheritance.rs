@@ -76,7 +76,7 @@ pub struct ScratchConfig {
 impl ScratchConfig {
     /// Selects the lines of the node's kong.conf and the variables that a scratch Kong may have.
     pub fn from_node(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
-        let conf = conf.only(|key| datastore.inherits(key));
+        let conf = conf.filter_lines(|key| datastore.inherits(key));
         let settings_text = searchable_settings(&conf, environment, datastore);
 
         let mut environment = environment.clone();

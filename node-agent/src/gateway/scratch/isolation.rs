@@ -51,7 +51,7 @@ pub fn find_user_files(prefix: &Path) -> Vec<PathBuf> {
             let is_inside = Path::new(path)
                 .components()
                 .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
-            if is_inside && !rendered::is_kongs(path) {
+            if is_inside && !rendered::is_rendered_by_kong(path) {
                 found.extend(
                     files
                         .iter()
@@ -136,7 +136,7 @@ fn add_dbless_directives(mut text: String, default_http: &str, dialect: &Dialect
         text.insert_str(http.span.end, &missing_dicts);
     }
 
-    if dialect.is_modern() {
+    if dialect.is_3_or_later() {
         for (name, value) in LMDB_DIRECTIVES {
             if directives.iter().all(|directive| directive.name != name) {
                 text.push_str(&format!("{name} {value};\n"));
@@ -256,7 +256,7 @@ impl Isolation<'_> {
         let scratch_copy = pattern
             .rsplit('/')
             .next()
-            .filter(|name| rendered::is_kongs(name))
+            .filter(|name| rendered::is_rendered_by_kong(name))
             .map(|name| self.scratch.join(name))
             .filter(|path| path.is_file());
         let pattern = scratch_copy.unwrap_or_else(|| self.scratch.join(pattern));

@@ -45,8 +45,7 @@ use crate::gateway::{Preflight, WantedPlugins};
 const MIB: u64 = 1 << 20;
 
 /// Bytes that a scratch Kong and the command that starts it take at their peak.
-// RENAME: SCRATCH_KONG_MEMORY
-pub const MEMORY: u64 = 160 * MIB;
+pub const SCRATCH_KONG_MEMORY: u64 = 160 * MIB;
 
 /// How thoroughly a list that passed was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,8 +66,7 @@ impl Checked {
     };
 
     /// The warning about skipped checks, if there were any.
-    // RENAME: into_warning
-    pub fn gap(self) -> Option<Failure> {
+    pub fn into_warning(self) -> Option<Failure> {
         self.warning
     }
 }
@@ -96,39 +94,30 @@ pub(crate) fn is_about_configs(code: &Code) -> bool {
 
 /// The inputs of a preflight, apart from the kong.conf to test.
 #[derive(Debug)]
-// RENAME: PreflightCheck
-pub struct Trial<'a> {
+pub struct PreflightRunner<'a> {
     pub cli: &'a Cli,
     /// The prefix of the node's Kong. Scratch prefixes are named after it.
     pub prefix: &'a Path,
     /// The node's settings that are not in kong.conf, as `KONG_*` variables.
     pub environment: &'a Environment,
-    // RENAME: mode
-    pub how: Preflight,
+    pub mode: Preflight,
     /// Requires the boot check even in the mode [`Preflight::Parse`].
     pub must_start: bool,
     /// The time limit for each of Kong's commands, and for its first answer.
-    // RENAME: timeout
-    pub limit: Duration,
+    pub timeout: Duration,
     /// Bytes that must be free to start a Kong.
-    // RENAME: required_memory
-    pub memory: u64,
+    pub required_memory: u64,
     pub dialect: Dialect,
     /// The working directory of the node's Kong, in which relative paths start.
-    // RENAME: working_dir
-    pub directory: &'a Path,
+    pub working_dir: &'a Path,
     /// The declarative file of a node without a database.
-    // RENAME: declarative_file
-    pub declared: Option<&'a Path>,
+    pub declarative_file: Option<&'a Path>,
     /// The text that the declarative file gets before the reload, if it changes.
-    // RENAME: new_declarative_text
-    pub refitted: Option<&'a str>,
+    pub new_declarative_text: Option<&'a str>,
     /// The boot check saves the schemas of these releases in this store.
-    // RENAME: save_schemas
-    pub learns: Option<(&'a SchemaStore, &'a WantedPlugins)>,
+    pub save_schemas: Option<(&'a SchemaStore, &'a WantedPlugins)>,
     /// Configurations of the plugins that are being upgraded, to check against their new schemas.
-    // RENAME: existing_configs
-    pub stored: &'a [ExistingConfigs],
+    pub existing_configs: &'a [ExistingConfigs],
 }
 
 /// The order in which the two checks run.
@@ -141,15 +130,14 @@ enum CheckOrder {
     Concurrent,
 }
 
-impl Trial<'_> {
+impl PreflightRunner<'_> {
     /// Tests the kong.conf `edited`. If it fails, also tests the `current` one, so that a change
     /// is not blamed for a node that was broken before.
     ///
     /// # Errors
     /// `NODE_ALREADY_BROKEN` if both fail, and otherwise the failure of `edited`.
-    // RENAME: test_change
-    pub async fn judge(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
-        let failure = match self.load(edited).await {
+    pub async fn test_change(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
+        let failure = match self.test_conf(edited).await {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
         };
@@ -172,12 +160,12 @@ impl Trial<'_> {
     /// Returns Kong's error if it is certain that the node's `current` kong.conf does not load.
     pub async fn find_existing_failure(&self, current: &[u8]) -> Option<Failure> {
         let without_new_releases = Self {
-            refitted: None,
-            learns: None,
+            new_declarative_text: None,
+            save_schemas: None,
             dialect: self.dialect.clone(),
             ..*self
         };
-        let result = without_new_releases.load(current).await;
+        let result = without_new_releases.test_conf(current).await;
         result
             .err()
             .filter(|failure| !is_inconclusive(&failure.code))
@@ -187,10 +175,9 @@ impl Trial<'_> {
     ///
     /// # Errors
     /// Kong's message with a code that names the cause, or a code that [`is_inconclusive`].
-    // RENAME: test_conf
-    pub async fn load(&self, conf: &[u8]) -> Result<Checked, Failure> {
+    pub async fn test_conf(&self, conf: &[u8]) -> Result<Checked, Failure> {
         let settings = Settings::new(self, conf)?;
-        if self.dialect.trials == PreflightSupport::BootOnDatabase {
+        if self.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             // This Kong is too old to have `kong config parse`.
             self.boot(&settings).await?;
             return Ok(Checked::BOOTED);
@@ -205,7 +192,7 @@ impl Trial<'_> {
 
     fn is_boot_required(&self, settings: &Settings) -> bool {
         // Only a started Kong loads the plugins in the stream subsystem too.
-        self.how == Preflight::Boot || self.must_start || settings.has_stream_listener
+        self.mode == Preflight::Boot || self.must_start || settings.has_stream_listener
     }
 
     fn choose_order(&self, settings: &Settings) -> CheckOrder {
@@ -214,10 +201,10 @@ impl Trial<'_> {
         }
 
         let available = memory::available();
-        let is_parse_required = self.declared.is_some();
-        if !is_parse_required && available > self.memory {
+        let is_parse_required = self.declarative_file.is_some();
+        if !is_parse_required && available > self.required_memory {
             CheckOrder::BootFirst
-        } else if is_parse_required && available / 2 > self.memory {
+        } else if is_parse_required && available / 2 > self.required_memory {
             CheckOrder::Concurrent
         } else {
             CheckOrder::ParseFirst
@@ -234,7 +221,7 @@ impl Trial<'_> {
         if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
             return Ok(Checked::PARSED);
         }
-        if memory::available() <= self.memory {
+        if memory::available() <= self.required_memory {
             return self
                 .decide_without_boot(settings, parsed, self.lack_of_memory())
                 .await;
@@ -248,7 +235,7 @@ impl Trial<'_> {
         let Err(failure) = self.boot(settings).await else {
             return Ok(Checked::BOOTED);
         };
-        if self.how == Preflight::Boot && !is_missing_licence(&failure) {
+        if self.mode == Preflight::Boot && !is_missing_licence(&failure) {
             // No result of the parse check could change this verdict.
             return Err(settings.add_environment_hint(failure));
         }
@@ -273,7 +260,7 @@ impl Trial<'_> {
     /// Fails if the parse check rejected the node's declarative file, unless it only lacked a
     /// licence. The boot check cannot overrule this, because its Kong starts without the file.
     fn check_declarative_file(&self, parsed: &ParseOutcome) -> Result<Licence, Failure> {
-        if let Some(file) = self.declared
+        if let Some(file) = self.declarative_file
             && let ParseOutcome::ConfigsRejected(reason) = parsed
         {
             if kong_messages::is_about_licence(reason) {
@@ -307,14 +294,14 @@ impl Trial<'_> {
     /// mode, it is enough that the parse check loaded the plugins and that Kong started.
     fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
         boot_failure.code == Code::INIT_WORKER_FAILED
-            && self.how == Preflight::Parse
+            && self.mode == Preflight::Parse
             && !matches!(parsed, ParseOutcome::PluginsRejected(_))
     }
 
     fn lack_of_memory(&self) -> Failure {
         let message = format!(
             "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
-            self.memory / MIB
+            self.required_memory / MIB
         );
         Failure::new(Code::NO_PREFLIGHT, message)
     }

@@ -1,6 +1,6 @@
 //! The settings of Kong 3.9 with their types and defaults, and the paths it derives from the prefix.
 
-use kctl_shared::name::comes_with;
+use kctl_shared::name::is_bundled_in;
 
 use crate::kong::version::{self, Version};
 
@@ -331,7 +331,7 @@ pub fn bundled() -> impl Iterator<Item = &'static str> {
     let open_source = BUNDLED_PLUGINS
         .iter()
         .copied()
-        .filter(move |name| comes_with(name, (major, minor)));
+        .filter(move |name| is_bundled_in(name, (major, minor)));
     // One plugin stands for all that only Kong Enterprise has.
     open_source.chain(version::is_enterprise().then_some("rate-limiting-advanced"))
 }

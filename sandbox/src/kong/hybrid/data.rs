@@ -27,7 +27,9 @@ pub fn follow_control_plane(node: &Rc<Node>) {
             .text("cluster_control_plane")
             .to_owned();
         let url = format!("http://{control_plane}{OUTLET}");
-        let client = kctl_net::http::direct().timeout(REQUEST_TIMEOUT).build();
+        let client = kctl_net::http::direct_client()
+            .timeout(REQUEST_TIMEOUT)
+            .build();
         let client = client.unwrap_or_default();
 
         // The control plane keeps sending a rejected configuration, which is logged only once.

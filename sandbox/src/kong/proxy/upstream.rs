@@ -97,7 +97,7 @@ thread_local! {
 fn client() -> reqwest::Client {
     CLIENT.with(|cell| {
         cell.get_or_init(|| {
-            kctl_net::http::direct()
+            kctl_net::http::direct_client()
                 .redirect(reqwest::redirect::Policy::none())
                 .build()
                 .unwrap_or_default()

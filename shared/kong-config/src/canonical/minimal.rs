@@ -2,13 +2,12 @@
 
 use serde_json::{Map, Value};
 
-use super::{canonical, default_value};
+use super::{canonicalize, default_value};
 use crate::schema::{Field, Kind, Record, Schema};
 
 /// The configuration without defaults and old names. It has the same canonical form.
-// RENAME: minimize
-pub fn minimal(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
-    minimize_record(&schema.config, &canonical(schema, config))
+pub fn minimize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
+    minimize_record(&schema.config, &canonicalize(schema, config))
 }
 
 fn minimize_record(record: &Record, config: &Map<String, Value>) -> Map<String, Value> {

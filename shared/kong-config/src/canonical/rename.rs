@@ -43,7 +43,7 @@ fn move_to_new_names(
         return;
     }
     for path in paths {
-        if let Some(field) = record.at(path) {
+        if let Some(field) = record.field_at(path) {
             set_if_unset(config, path, alias.translate(value, path, field));
         }
     }

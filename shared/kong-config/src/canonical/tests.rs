@@ -15,7 +15,7 @@ fn object(value: Value) -> Map<String, Value> {
 
 /// The canonical form of a configuration, without nulls.
 fn canonical_form(plugin: &str, config: Value) -> Value {
-    let mut canonical_form = canonical(&schema(plugin), &object(config));
+    let mut canonical_form = canonicalize(&schema(plugin), &object(config));
     canonical_form.retain(|_, value| !value.is_null());
     Value::Object(canonical_form)
 }
@@ -135,7 +135,7 @@ fn numbers_and_empty_collections_have_one_form() {
 fn the_body_has_what_the_user_wrote_under_present_names() {
     let wanted =
         object(json!({"minute": 5, "redis_host": "r", "header_name": "", "sync_rate": null}));
-    let body = writable(&schema("rate-limiting"), &wanted, None).unwrap();
+    let body = build_writable(&schema("rate-limiting"), &wanted, None).unwrap();
     assert_eq!(
         Value::Object(body),
         json!({"minute": 5, "header_name": null, "redis": {"host": "r"}})
@@ -146,17 +146,17 @@ fn the_body_has_what_the_user_wrote_under_present_names() {
 fn a_generated_value_stays_if_the_user_gives_none() {
     let live = object(json!({"provision_key": "generated"}));
     for wanted in [json!({}), json!({"provision_key": null})] {
-        let body = writable(&schema("oauth2"), &object(wanted.clone()), Some(&live)).unwrap();
+        let body = build_writable(&schema("oauth2"), &object(wanted.clone()), Some(&live)).unwrap();
         assert_eq!(Value::Object(body), json!({"provision_key": "generated"}));
         assert!(
-            writable(&schema("oauth2"), &object(wanted), None)
+            build_writable(&schema("oauth2"), &object(wanted), None)
                 .unwrap()
                 .is_empty()
         );
     }
     let explicit_key = object(json!({"provision_key": "own"}));
     assert_eq!(
-        writable(&schema("oauth2"), &explicit_key, Some(&live)).unwrap(),
+        build_writable(&schema("oauth2"), &explicit_key, Some(&live)).unwrap(),
         explicit_key
     );
 }
@@ -166,13 +166,13 @@ fn a_masked_value_is_replaced_by_kongs_value() {
     let live = object(json!({"redis": {"host": "r", "password": "s3cret"}}));
     let wanted = object(json!({"redis": {"host": "other", "password": "****"}}));
     let schema = schema("rate-limiting");
-    let body = writable(&schema, &wanted, Some(&live)).unwrap();
+    let body = build_writable(&schema, &wanted, Some(&live)).unwrap();
     assert_eq!(
         Value::Object(body),
         json!({"redis": {"host": "other", "password": "s3cret"}})
     );
     assert_eq!(
-        writable(&schema, &wanted, None),
+        build_writable(&schema, &wanted, None),
         Err(vec!["config.redis.password".to_owned()])
     );
 }
@@ -183,7 +183,7 @@ fn masked_values_in_a_list_follow_their_elements() {
     let live = object(json!({"targets": [target("a", "1"), target("b", "2")]}));
     let body = |targets: Value| {
         let wanted = object(json!({"targets": targets}));
-        writable(&schema("shapes"), &wanted, Some(&live))
+        build_writable(&schema("shapes"), &wanted, Some(&live))
             .map(|mut body| body.remove("targets").unwrap())
     };
 
@@ -218,9 +218,14 @@ fn what_kong_returned_equals_what_was_written() {
     for plugin in recorded.as_array().unwrap() {
         let schema = Schema::parse(&json!({"fields": [{"config": plugin["config"]}]})).unwrap();
         for case in plugin["cases"].as_array().unwrap() {
-            let wrote = writable(&schema, &object(case["wrote"].clone()), None).unwrap();
-            let returned = canonical(&schema, &object(case["returned"].clone()));
-            assert_eq!(canonical(&schema, &wrote), returned, "{}", plugin["plugin"]);
+            let wrote = build_writable(&schema, &object(case["wrote"].clone()), None).unwrap();
+            let returned = canonicalize(&schema, &object(case["returned"].clone()));
+            assert_eq!(
+                canonicalize(&schema, &wrote),
+                returned,
+                "{}",
+                plugin["plugin"]
+            );
         }
     }
 }

@@ -13,8 +13,7 @@ use crate::secret::{contains_mask, is_masked};
 /// and the user does not give, and values that the user's file masks. Kong fills in the defaults.
 ///
 /// Fails with the paths of masked values that have no counterpart in Kong.
-// RENAME: build_writable
-pub fn writable(
+pub fn build_writable(
     schema: &Schema,
     wanted: &Map<String, Value>,
     live: Option<&Map<String, Value>>,

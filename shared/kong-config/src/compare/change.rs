@@ -10,7 +10,7 @@ use super::entity::{build_body, comparable_form, default_form};
 use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
-use crate::canonical::writable;
+use crate::canonical::build_writable;
 use crate::problem::EntryProblem;
 use crate::scope::Index;
 use crate::secret::Secrets;
@@ -46,13 +46,14 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let live_config = live
             .as_ref()
             .and_then(|fields| fields.get("config")?.as_object());
-        let config =
-            writable(wanted.schema, &entry.config.unpack(), live_config).map_err(|paths| {
+        let config = build_writable(wanted.schema, &entry.config.unpack(), live_config).map_err(
+            |paths| {
                 paths
                     .iter()
                     .map(|field| unresolved_mask(wanted.index, field))
                     .collect::<Vec<_>>()
-            })?;
+            },
+        )?;
 
         let body = build_body(wanted, &pair.id, config, live.as_ref());
         let schema = Some(wanted.schema);
@@ -80,7 +81,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             entry: Some(wanted.index),
             id: pair.id.clone(),
             plugin: entry.name.clone(),
-            names: self.objects.portable(&wanted.scope),
+            names: self.objects.to_portable(&wanted.scope),
             scope: wanted.scope.clone(),
             instance_name: entry.instance_name.clone(),
             old_instance_name,
@@ -96,7 +97,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             entry: None,
             id: live.id.clone(),
             plugin: live.plugin.clone(),
-            names: self.objects.portable(&live.scope),
+            names: self.objects.to_portable(&live.scope),
             scope: live.scope.clone(),
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),

@@ -83,7 +83,7 @@ fn collect_changes(
             path: path.join("."),
             old: old.clone(),
             new: new.clone(),
-            secret: secrets.touches(path),
+            secret: secrets.overlaps_secret(path),
         });
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::resolve::ResolvedEntry;
-use crate::canonical::canonical;
+use crate::canonical::canonicalize;
 use crate::schema::Schema;
 
 /// The tag of all entities that kctl manages.
@@ -78,8 +78,8 @@ pub(super) fn build_body(
 pub(super) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
     let get = |name: &str| entity.get(name).cloned().unwrap_or(Value::Null);
     let config = match (get("config"), schema) {
-        (Value::Object(config), Some(schema)) => Value::Object(canonical(schema, &config)),
-        (Value::Null, Some(schema)) => Value::Object(canonical(schema, &Map::new())),
+        (Value::Object(config), Some(schema)) => Value::Object(canonicalize(schema, &config)),
+        (Value::Null, Some(schema)) => Value::Object(canonicalize(schema, &Map::new())),
         (config, _) => config,
     };
     let protocols = match (string_set(entity, "protocols"), schema) {

@@ -62,12 +62,12 @@ pub(super) fn resolve<'a>(
     for (part, _) in entry
         .scope
         .parts()
-        .filter(|(part, _)| schema.forbidden.contains(part))
+        .filter(|(part, _)| schema.forbidden_scopes.contains(part))
     {
         let message = format!(
             "the plugin `{}` cannot be limited to a {}",
             entry.name,
-            part.readable()
+            part.display_name()
         );
         report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
     }
@@ -98,14 +98,14 @@ fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) 
         match objects.find(part, text) {
             Ok(id) => scope.set(part, Some(id.to_owned())),
             Err(ResolveError::Unknown) => {
-                let message = format!("Kong has no {} `{text}`", part.readable());
+                let message = format!("Kong has no {} `{text}`", part.display_name());
                 report.add(Code::CONFIG_REFERENCE_UNKNOWN, part.as_str(), message);
             }
             Err(ResolveError::Ambiguous(ids)) => {
                 let ids = ids.join(", ");
                 let message = format!(
                     "`{text}` means several {}s ({ids}); use an id",
-                    part.readable()
+                    part.display_name()
                 );
                 report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, part.as_str(), message);
             }

@@ -225,7 +225,7 @@ fn read_reference(
         let parent = parent.reference();
         let message = format!(
             "the plugin is nested in the {} {parent}, but names {reference}",
-            part.readable()
+            part.display_name()
         );
         problems.add(
             FIELD_INVALID,

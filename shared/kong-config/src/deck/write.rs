@@ -53,8 +53,7 @@ pub(crate) fn format_flow(value: &Value) -> String {
 }
 
 /// An entry as decK and Kong's declarative configurations write it.
-// RENAME: to_plugin_fields
-pub fn plugin(entry: &Entry) -> Map<String, Value> {
+pub fn to_plugin_fields(entry: &Entry) -> Map<String, Value> {
     to_fields(entry, &BTreeSet::new())
 }
 

@@ -21,7 +21,7 @@ use super::running::{Difference, DifferenceKind};
 use super::splice::{Patch, Side};
 use super::whole_config::fit_row;
 use crate::compare::{TAG, has_tag};
-use crate::deck::plugin;
+use crate::deck::to_plugin_fields;
 use crate::entry::Entry;
 use crate::schema::Schema;
 use crate::scope::ScopeKind;
@@ -83,8 +83,7 @@ impl Edit {
     }
 
     /// The differences between the edited file and the running Kong that this edit does not ask for.
-    // RENAME: drop_planned_differences
-    pub fn unplanned(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
+    pub fn drop_planned_differences(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
         let edited_ids: BTreeSet<_> = self
             .put
             .iter()
@@ -96,8 +95,8 @@ impl Edit {
             let Some(plugin) = &difference.plugin else {
                 return true;
             };
-            let is_removed =
-                difference.how == DifferenceKind::OnlyRunning && withdrawn_plugins.contains(plugin);
+            let is_removed = difference.kind == DifferenceKind::OnlyRunning
+                && withdrawn_plugins.contains(plugin);
             !is_removed
                 && difference
                     .id
@@ -245,7 +244,7 @@ fn find_parents<'a>(
         let Some(position) = entities.find(part.as_str(), text) else {
             let message = format!(
                 "the file has no {} {text}, which {} is for",
-                part.readable(),
+                part.display_name(),
                 entry.name
             );
             return Err(missing_parent_error(document, entities, part, message));
@@ -302,7 +301,7 @@ fn build_row(
         }
     }
 
-    plugin(&entry)
+    to_plugin_fields(&entry)
 }
 
 /// Fits a row to the plugin's schema, and puts its fields in a safe order.

@@ -13,7 +13,7 @@ use super::document::parse_unquoted;
 use super::entities::{Entities, Entity, holds_entities, singular};
 use super::shorthand;
 use super::whole_config;
-use crate::canonical::{canonical, writable};
+use crate::canonical::{build_writable, canonicalize};
 use crate::check::check;
 use crate::schema::Schema;
 use crate::secret::is_vault_reference;
@@ -47,8 +47,7 @@ pub struct Schemas {
 /// An entity that would change if Kong loaded the file. It shows no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    // RENAME: kind
-    pub how: DifferenceKind,
+    pub kind: DifferenceKind,
     /// For people: `route pay of service billing`.
     pub subject: String,
     pub id: Option<String>,
@@ -69,7 +68,7 @@ pub enum DifferenceKind {
 impl Difference {
     fn new(how: DifferenceKind, subject: &str, entity: &Entity) -> Self {
         Self {
-            how,
+            kind: how,
             subject: subject.to_owned(),
             id: entity.id.clone(),
             plugin: plugin_name(entity).map(str::to_owned),
@@ -80,7 +79,7 @@ impl Difference {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let subject = &self.subject;
-        match &self.how {
+        match &self.kind {
             DifferenceKind::OnlyRunning => write!(f, "{subject} is only in Kong"),
             DifferenceKind::Changed(fields) => {
                 write!(f, "{subject} differs in {}", fields.join(", "))
@@ -94,8 +93,7 @@ impl fmt::Display for Difference {
 }
 
 /// What would change if Kong loaded `file` in place of `running`; losses come first.
-// RENAME: find_differences
-pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
+pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
     // Ids cannot pair the entities: many are random, or depend on the spelling.
     let mut groups: BTreeMap<String, SubjectGroup> = BTreeMap::new();
     for entity in file
@@ -138,7 +136,7 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
             ));
         }
     }
-    differences.sort_by(|a, b| a.how.cmp(&b.how));
+    differences.sort_by(|a, b| a.kind.cmp(&b.kind));
     differences
 }
 
@@ -266,11 +264,11 @@ fn find_changed_fields(
     mut loaded: Map<String, Value>,
 ) -> Vec<String> {
     if let Some(schema) = schema {
-        written = canonical(
+        written = canonicalize(
             schema,
-            &writable(schema, &written, Some(&loaded)).unwrap_or(written),
+            &build_writable(schema, &written, Some(&loaded)).unwrap_or(written),
         );
-        loaded = canonical(schema, &loaded);
+        loaded = canonicalize(schema, &loaded);
     }
     written.retain(|key, value| !is_equivalent(value, loaded.get(key).unwrap_or(&Value::Null)));
     written.into_iter().map(|(key, _)| key).collect()

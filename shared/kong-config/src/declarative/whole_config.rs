@@ -10,11 +10,10 @@ use crate::schema::Schema;
 
 const IGNORE: &str = "_ignore";
 /// The key of the whole configuration. A file without this text keeps none.
-// RENAME: WHOLE_CONFIG_KEY
-pub const KEPT: &str = "kctl_whole_config";
+pub const WHOLE_CONFIG_KEY: &str = "kctl_whole_config";
 
 pub(super) fn whole_config(row: &Map<String, Value>) -> Option<&Map<String, Value>> {
-    row.get(IGNORE)?[0][KEPT].as_object()
+    row.get(IGNORE)?[0][WHOLE_CONFIG_KEY].as_object()
 }
 
 /// Gives the row's `config` all the values that the schema has fields for, and no others.
@@ -28,7 +27,7 @@ pub(super) fn fit_row(schema: &Schema, row: &mut Map<String, Value>) {
     let mut config = whole.clone();
     let dropped_values = fit(schema, &mut config);
     if !dropped_values.is_empty() {
-        row.insert(IGNORE.to_owned(), json!([{ KEPT: whole }]));
+        row.insert(IGNORE.to_owned(), json!([{ WHOLE_CONFIG_KEY: whole }]));
     } else if whole_config(row).is_some() {
         row.shift_remove(IGNORE);
     }

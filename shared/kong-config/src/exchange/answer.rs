@@ -65,7 +65,7 @@ impl Question {
 
     /// Follows renamed objects, and forgets entries whose planned id another tool has taken.
     fn update_references(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
-        let current_set = self.stored.located(kong);
+        let current_set = self.stored.align_with_kong(kong);
         let lost_ids = &self.stored.owned - &current_set.owned;
         self.stored = current_set;
         self.stored
@@ -106,7 +106,7 @@ impl Question {
         let requested_scopes: BTreeSet<_> = request
             .entries
             .iter()
-            .map(|entry| (entry.name.as_str(), index.resolved(&entry.scope)))
+            .map(|entry| (entry.name.as_str(), index.resolve_ids(&entry.scope)))
             .collect();
         let requested_ids: BTreeSet<_> = request
             .entries
@@ -118,7 +118,8 @@ impl Question {
         for entry in &self.stored.entries {
             let id = entry.id.as_deref().unwrap_or_default();
             let is_replaced = requested_ids.contains(id)
-                || requested_scopes.contains(&(entry.name.as_str(), index.resolved(&entry.scope)));
+                || requested_scopes
+                    .contains(&(entry.name.as_str(), index.resolve_ids(&entry.scope)));
             let is_pruned = request
                 .prune
                 .as_ref()
@@ -186,10 +187,11 @@ impl Question {
             if let Some(id) = comparison.ids.get(&number) {
                 entry.id = Some(id.clone());
                 if !entry.scope.is_global() {
-                    set.parents.insert(id.clone(), index.resolved(&entry.scope));
+                    set.parents
+                        .insert(id.clone(), index.resolve_ids(&entry.scope));
                 }
                 if kong.declarative {
-                    entry.scope = index.portable(&entry.scope);
+                    entry.scope = index.to_portable(&entry.scope);
                 }
 
                 // Save an entity that kctl takes over, so that an undo can restore it.
@@ -220,7 +222,7 @@ impl Question {
             let Some(schema) = kong.schemas.get(plugin) else {
                 continue;
             };
-            for path in paths.iter().filter(|path| !schema.has(path)) {
+            for path in paths.iter().filter(|path| !schema.has_field(path)) {
                 messages.push(format!("{plugin} has no field {path}"));
             }
         }

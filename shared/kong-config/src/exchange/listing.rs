@@ -159,7 +159,7 @@ fn find_effective<'a>(
     index: &Index<'_>,
     request: &Scope,
 ) -> HashMap<&'a str, bool> {
-    let ids = index.resolved(request);
+    let ids = index.resolve_ids(request);
     let route = kong
         .objects
         .routes

@@ -1,7 +1,7 @@
 //! The configurations that kctl manages in a group, and which entities in Kong are therefore its own.
 //!
 //! kctl owns an entity by its id. Kong may have changed since the set was stored, so every
-//! comparison starts with [`ConfigSet::located`]. It follows renamed services, routes and consumers
+//! comparison starts with [`ConfigSet::align_with_kong`]. It follows renamed services, routes and consumers
 //! (*objects*), and disowns planned ids that another tool has used first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -58,8 +58,7 @@ impl ConfigSet {
 
     /// Records that Kong has this revision. kctl then disowns the deleted ids, because other tools
     /// can use them again.
-    // RENAME: mark_applied
-    pub fn settle(&mut self, was_refused: impl Fn(&str) -> bool) {
+    pub fn mark_applied(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();
         self.created.retain(|id| was_refused(id));
@@ -67,8 +66,7 @@ impl ConfigSet {
     }
 
     /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
-    // RENAME: align_with_kong
-    pub fn located(&self, kong: &KongSnapshot) -> Self {
+    pub fn align_with_kong(&self, kong: &KongSnapshot) -> Self {
         let mut set = self.clone();
         let index = Index::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
@@ -89,7 +87,7 @@ impl ConfigSet {
                 .entries
                 .iter()
                 .filter(|entry| self.is_adopted(entry))
-                .map(|entry| (&entry.name, index.resolved(&entry.scope)))
+                .map(|entry| (&entry.name, index.resolve_ids(&entry.scope)))
                 .collect();
             for row in &kong.rows {
                 if adopted_scopes.contains(&(&row.plugin, row.scope.clone())) {
@@ -109,8 +107,7 @@ impl ConfigSet {
 
     /// The edit that gives a declarative file this set, without the plugins in `except`. Entries whose id is not usable stay as
     /// the file has them.
-    // RENAME: build_edit
-    pub fn edit(
+    pub fn build_edit(
         &self,
         kong: &KongSnapshot,
         except: &BTreeSet<String>,
@@ -129,7 +126,7 @@ impl ConfigSet {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
             } else if is_usable(id) {
                 edit.put.push(Entry {
-                    scope: index.portable(&entry.scope),
+                    scope: index.to_portable(&entry.scope),
                     ..entry.clone()
                 });
             }

@@ -117,7 +117,7 @@ fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<St
         paths.extend(parse_path(definition.get("translate_backwards")));
     }
     if paths.is_empty() {
-        paths.extend(look_up_rename(name).filter(|path| record.at(path).is_some()));
+        paths.extend(look_up_rename(name).filter(|path| record.field_at(path).is_some()));
     }
     paths
 }
@@ -168,7 +168,7 @@ fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
         // The message names the field from `config` on, the alias can belong to a record further down.
         (0..path.len())
             .map(|start| &path[start..])
-            .find(|path| record.at(path).is_some())
+            .find(|path| record.field_at(path).is_some())
             .map(<[_]>::to_vec)
     });
     paths.collect()

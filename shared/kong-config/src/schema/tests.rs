@@ -30,7 +30,7 @@ fn types_defaults_and_flags_are_parsed() {
         ]}}
     ], "entity_checks": []}))
     .unwrap();
-    assert_eq!(schema.forbidden, [ScopeKind::Consumer].into());
+    assert_eq!(schema.forbidden_scopes, [ScopeKind::Consumer].into());
     assert_eq!(
         schema.protocols,
         ["http", "https"].map(str::to_owned).into()

@@ -127,7 +127,7 @@ fn other_entities_are_only_counted() {
         ("upstreams", 1),
     ];
     assert_eq!(
-        file.left_alone,
+        file.other_entity_counts,
         BTreeMap::from(others.map(|(kind, count)| (kind.to_owned(), count)))
     );
 }
@@ -243,7 +243,7 @@ certificates:
     assert_eq!(entry.config.unpack()["redis"], Value::Null);
     assert_eq!(file.entries[1].entry.scope.service.as_deref(), Some("tls"));
     assert_eq!(
-        file.left_alone.keys().collect::<Vec<_>>(),
+        file.other_entity_counts.keys().collect::<Vec<_>>(),
         ["acme_storage", "certificates", "services"]
     );
 }

@@ -1,7 +1,7 @@
 //! Tests less common input: files of several teams, alternative spellings, and repeated long text.
 
 use kctl_kong_config::deck::DeckContents;
-use kctl_kong_config::declarative::{self, Entities, Schemas, differences};
+use kctl_kong_config::declarative::{self, Entities, Schemas, find_differences};
 
 use super::{problem_lines, read_all, read_one, read_plugins};
 
@@ -129,7 +129,7 @@ consumers: [{id: c, username: ana}]
 basicauth_credentials: [{consumer: c, password: c3a0759193588607186ad63edccccbc67b102711}]";
     let describe_differences = |file: &str| {
         let [file, running] = [file, running].map(|text| declarative::read(text).unwrap());
-        let differences = differences(
+        let differences = find_differences(
             &Entities::new(&file),
             &Entities::new(&running),
             &Schemas::default(),

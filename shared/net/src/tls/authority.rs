@@ -23,8 +23,7 @@ use super::signer::Signer;
 use super::{invalid, parse, parse_pem, validity, verify};
 
 /// How long the certificate of a member or an agent is valid. It is renewed after half of that time.
-// RENAME: CERTIFICATE_LIFETIME
-pub const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// How long an authority is valid.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are valid from this long ago on, because clocks differ.
@@ -33,8 +32,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 const MAX_PREDECESSORS: usize = 4;
 /// A name that is in the certificate of every member, and in no other one. So a client knows a member even if it reaches it under
 /// an address that the member does not know.
-// RENAME: MEMBER_DNS_NAME
-pub const MEMBER: &str = "member.kctl.internal";
+pub const MEMBER_DNS_NAME: &str = "member.kctl.internal";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
@@ -116,8 +114,7 @@ impl Authority {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`, with the reason.
-    // RENAME: from_pem
-    pub fn given(certificate: &str, key: String) -> Result<Self, Fault> {
+    pub fn from_pem(certificate: &str, key: String) -> Result<Self, Fault> {
         let certificate = format!("{}\n", certificate.replace('\r', "").trim());
         let authority = Self {
             certificate,
@@ -194,7 +191,12 @@ impl Authority {
     /// Issues a member's certificate whose key is thrown away, to see whether clients would accept it.
     fn issue_test_chain(&self, hosts: &[&str]) -> Result<Vec<CertificateDer<'static>>, Fault> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
-        parse_pem(&self.certify(&Subject::Member(0).into(), &key, hosts, LIFETIME)?)
+        parse_pem(&self.certify(
+            &Subject::Member(0).into(),
+            &key,
+            hosts,
+            CERTIFICATE_LIFETIME,
+        )?)
     }
 
     /// The hosts that the name constraints of this authority permit.
@@ -226,9 +228,13 @@ impl Authority {
         let request =
             CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
         let hosts = match holder.subject {
-            Subject::Member(_) => {
-                self.permitted_hosts(hosts.iter().map(String::as_str).chain([MEMBER]).collect())?
-            }
+            Subject::Member(_) => self.permitted_hosts(
+                hosts
+                    .iter()
+                    .map(String::as_str)
+                    .chain([MEMBER_DNS_NAME])
+                    .collect(),
+            )?,
             Subject::Node(_) => Vec::new(),
         };
         self.certify(holder, &request.public_key, &hosts, lifetime)
@@ -329,7 +335,12 @@ mod tests {
             authorities.insert(0, Authority::new(authorities.first()).unwrap());
             let (key, request) = new_key().unwrap();
             let chain = authorities[0]
-                .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
+                .issue(
+                    &Subject::Member(1).into(),
+                    &request,
+                    &[],
+                    CERTIFICATE_LIFETIME,
+                )
                 .unwrap();
             let member = Keys::new(Material {
                 chain,

@@ -21,15 +21,13 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Environment variable with the token.
-// RENAME: JOIN_TOKEN_VAR
-pub const JOIN_TOKEN: &str = "KCTL_JOIN_TOKEN";
+pub const JOIN_TOKEN_VAR: &str = "KCTL_JOIN_TOKEN";
 
 /// The token from the command line or the environment.
 static STARTUP_TOKEN: OnceLock<String> = OnceLock::new();
 
 /// Remembers the token that this process was started with.
-// RENAME: set_join_token
-pub fn give_join_token(text: &str) {
+pub fn set_join_token(text: &str) {
     let _ = STARTUP_TOKEN.set(text.to_owned());
 }
 
@@ -52,8 +50,7 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
 ///
 /// # Errors
 /// Why the control plane refuses the token.
-// RENAME: request_certificate
-pub async fn certify(
+pub async fn request_certificate(
     network: Arc<dyn Network>,
     token: &Token,
     subject: &Subject,

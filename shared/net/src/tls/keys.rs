@@ -207,8 +207,7 @@ impl Keys {
     }
 
     /// See [`Material::always`].
-    // RENAME: always_encrypts
-    pub fn always(&self) -> bool {
+    pub fn always_encrypts(&self) -> bool {
         self.loaded().material.always
     }
 
@@ -222,8 +221,7 @@ impl Keys {
     }
 
     /// Whether this process's certificate should be renewed: half of its time is over, or it is from the future.
-    // RENAME: needs_renewal
-    pub fn are_old(&self) -> bool {
+    pub fn needs_renewal(&self) -> bool {
         let Some(validity) = self.loaded().validity else {
             return false;
         };

@@ -75,8 +75,7 @@ impl CertificateStatus {
     ///
     /// # Errors
     /// `CERTIFICATE_EXPIRED`, `CERTIFICATE_FOREIGN` and the like.
-    // RENAME: into_valid
-    pub fn valid(self) -> Result<VerifiedCertificate, Fault> {
+    pub fn into_valid(self) -> Result<VerifiedCertificate, Fault> {
         match self {
             Self::Valid(shown) => Ok(shown),
             Self::Expired { fault, .. } | Self::Rejected(fault) => Err(fault),

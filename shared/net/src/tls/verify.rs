@@ -11,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
-use super::authority::MEMBER;
+use super::authority::MEMBER_DNS_NAME;
 
 /// The methods of both traits that check whether the other side owns the key of its certificate.
 macro_rules! check_signatures {
@@ -75,7 +75,7 @@ impl ServerCertVerifier for MemberVerifier {
             self.algorithms.all,
         )?;
         verify_server_name(&certificate, name).or_else(|mismatch| {
-            let member = ServerName::try_from(MEMBER).map_err(|_| mismatch.clone())?;
+            let member = ServerName::try_from(MEMBER_DNS_NAME).map_err(|_| mismatch.clone())?;
             verify_server_name(&certificate, &member).map_err(|_| mismatch)
         })?;
         Ok(ServerCertVerified::assertion())

@@ -27,32 +27,30 @@ pub(crate) fn is_in_every_kong(path: &str, kongs: &[KnownKong]) -> bool {
     } else {
         kongs
     };
-    kongs.iter().all(|kong| kong.has(&module))
+    kongs.iter().all(|kong| kong.has_module(&module))
 }
 
 /// The Kong whose module the file would replace, for people; `None` if it replaces none.
-// RENAME: find_shadowed_kong
-pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
+pub fn find_shadowed_kong(path: &str, kongs: &[KnownKong]) -> Option<String> {
     if kongs.is_empty() {
         return is_in_every_kong(path, kongs).then(|| "Kong".to_owned());
     }
     let module = module_name(path);
     kongs
         .iter()
-        .find(|kong| kong.has(&module))
+        .find(|kong| kong.has_module(&module))
         .map(KnownKong::to_string)
 }
 
 /// # Errors
 /// `MODULE_SHADOWS` for the first path that would replace a module of one of `kongs`.
-// RENAME: ensure_no_shadows
-pub fn refuse_shadows<'a>(
+pub fn ensure_no_shadows<'a>(
     paths: impl IntoIterator<Item = &'a str>,
     kongs: &[KnownKong],
 ) -> Result<(), Fault> {
     let found = paths
         .into_iter()
-        .find_map(|path| Some((path, shadows(path, kongs)?)));
+        .find_map(|path| Some((path, find_shadowed_kong(path, kongs)?)));
     let Some((path, owner)) = found else {
         return Ok(());
     };
@@ -80,7 +78,7 @@ mod tests {
             "cjson/safe.lua",
             "string.lua",
         ] {
-            assert!(shadows(path, &[]).is_some(), "{path}");
+            assert!(find_shadowed_kong(path, &[]).is_some(), "{path}");
         }
         for path in [
             "resty/redis/connector.lua",
@@ -90,7 +88,7 @@ mod tests {
             "kong/tools/ours.lua",
             "pl/ours.lua",
         ] {
-            assert_eq!(shadows(path, &[]), None, "{path}");
+            assert_eq!(find_shadowed_kong(path, &[]), None, "{path}");
         }
     }
 
@@ -98,10 +96,10 @@ mod tests {
     fn one_kong_of_a_group_is_enough_to_shadow_but_not_to_leave_out() {
         let group = [(3, 3), (3, 9)].map(KnownKong::of_line);
         assert_eq!(
-            shadows("resty/mlcache.lua", &group).as_deref(),
+            find_shadowed_kong("resty/mlcache.lua", &group).as_deref(),
             Some("Kong 3.3")
         );
-        assert_eq!(shadows("resty/mlcache.lua", &group[1..]), None);
+        assert_eq!(find_shadowed_kong("resty/mlcache.lua", &group[1..]), None);
         assert!(!is_in_every_kong("resty/mlcache.lua", &group));
         assert!(is_in_every_kong("resty/mlcache.lua", &group[..1]));
     }

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kctl_shared::spec::DUMP;
+use kctl_shared::spec::DUMP_FILE;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ pub struct Dump(Value);
 impl Dump {
     /// `None` for a release in Lua.
     pub fn of(package: &Package) -> Option<Self> {
-        Self::parse(package.file(DUMP)?).ok()
+        Self::parse(package.file(DUMP_FILE)?).ok()
     }
 
     /// Drops what differs from run to run: the order of keys, and the socket.

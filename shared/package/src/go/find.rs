@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Architecture, DUMP};
+use kctl_shared::spec::{Architecture, DUMP_FILE};
 
 use super::format::{Format, HEAD_LEN};
 use super::{Dump, check_size_limit};
 use crate::archive::{self, read_error};
 use crate::artifact::full_path;
-use crate::error::{plugin_name, quote_name, quote_names, refused};
+use crate::error::{packing_error, parse_plugin_name, quote_name, quote_names};
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_UNPACKED};
 use crate::tree::{Body, Node, Tree};
-use crate::{DECLARATION, LoadOptions, LoadedPackage, Package, path};
+use crate::{DECLARATION_FILE, LoadOptions, LoadedPackage, Package, path};
 
 /// Every executable of go-pdk has the name of this flag. Other programs of a directory are never run.
 const GO_PDK_MARKER: &[u8] = b"kong-prefix";
@@ -47,8 +47,8 @@ struct GoFiles {
 /// `NAME_MISMATCH`, `ARCHIVE_TOO_LARGE`, and those of an invalid name.
 pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>, Fault> {
     let mut go_files = GoFiles::read(path)?;
-    let dump = go_files.take_file(DUMP);
-    let declaration = go_files.take_file(DECLARATION);
+    let dump = go_files.take_file(DUMP_FILE);
+    let declaration = go_files.take_file(DECLARATION_FILE);
     let (stem, executables) = go_files.choose_plugin(options.name.as_ref())?;
     if executables.is_empty() {
         return go_files
@@ -58,26 +58,26 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
 
     let dump = match dump {
         Some(text) => Dump::parse(&text).map_err(|why| {
-            Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP} {why}"))
+            Fault::new(Code::NO_PLUGIN_FOUND, format!("{DUMP_FILE} {why}"))
                 .hint("delete it, or write it again with -dump")
         })?,
         None => {
             let name = match &options.name {
                 Some(name) => name.clone(),
-                None => plugin_name(&stem)?,
+                None => parse_plugin_name(&stem)?,
             };
             run_dump(&name, &executables, &go_files)?
         }
     };
-    let plugin = plugin_name(dump.name())?;
+    let plugin = parse_plugin_name(dump.name())?;
     if let Some(name) = options.name.as_ref().filter(|name| **name != plugin) {
         let message = format!("its -dump names the plugin {plugin}, not {name}");
         return Err(Fault::new(Code::NAME_MISMATCH, message).hint("leave --name out"));
     }
 
-    let mut files = vec![(DUMP.to_owned(), dump.to_bytes())];
+    let mut files = vec![(DUMP_FILE.to_owned(), dump.to_bytes())];
     let mut origins = Vec::new();
-    files.extend(declaration.map(|bytes| (DECLARATION.to_owned(), bytes)));
+    files.extend(declaration.map(|bytes| (DECLARATION_FILE.to_owned(), bytes)));
     for (architecture, origin) in executables {
         let place = architecture.executable(&plugin);
         files.push((
@@ -88,7 +88,7 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
     }
     let package = Package::new(plugin, files)?;
     // Rejects an invalid kctl.toml.
-    package.nginx()?;
+    package.nginx_settings()?;
     Ok(Some(LoadedPackage {
         origins,
         ..package.into()
@@ -99,7 +99,7 @@ pub fn load(path: &Path, options: &LoadOptions) -> Result<Option<LoadedPackage>,
 pub fn is_relevant_file(path: &str, head: &[u8]) -> bool {
     let name = path::file_name(path);
     let is_program = Format::of(head).is_some() && !path::is_native_library(path);
-    !path::is_hidden(path) && (is_program || name == DUMP || name == DECLARATION)
+    !path::is_hidden(path) && (is_program || name == DUMP_FILE || name == DECLARATION_FILE)
 }
 
 impl GoFiles {
@@ -117,7 +117,7 @@ impl GoFiles {
             go_files.unpack(path);
         }
 
-        let is_own = |path: &str| [DUMP, DECLARATION].contains(&path::file_name(path));
+        let is_own = |path: &str| [DUMP_FILE, DECLARATION_FILE].contains(&path::file_name(path));
         go_files.files.retain(|path, bytes| {
             is_own(path) || memchr::memmem::find(bytes, GO_PDK_MARKER).is_some()
         });
@@ -280,7 +280,7 @@ impl GoFiles {
 
 fn build_hint(name: &str) -> String {
     let name = PluginName::parse(name).map_or("NAME".to_owned(), |name| name.to_string());
-    let command = Architecture::build_command(Architecture::own_name(), &name);
+    let command = Architecture::build_command(Architecture::native_name(), &name);
     format!(
         "in the directory of its main package, run: {command} . && kctl plugin install ./{name} --all-nodes"
     )
@@ -331,9 +331,11 @@ fn run_dump(
     executables: &BTreeMap<Architecture, String>,
     go_files: &GoFiles,
 ) -> Result<Dump, Fault> {
-    let manual_hint = format!("put it into a directory, with the output of its -dump as {DUMP}");
-    let Some(path) = Architecture::own().and_then(|local_arch| executables.get(&local_arch)) else {
-        let local_arch = Architecture::own_name();
+    let manual_hint =
+        format!("put it into a directory, with the output of its -dump as {DUMP_FILE}");
+    let Some(path) = Architecture::native().and_then(|local_arch| executables.get(&local_arch))
+    else {
+        let local_arch = Architecture::native_name();
         let built = Vec::from_iter(executables.keys().map(|a| a.as_str()));
         let message = format!(
             "{name} is built only for {}, so this machine ({local_arch}) cannot run its -dump",
@@ -350,7 +352,7 @@ fn run_dump(
 
     let (_dir, file) =
         write_temporary_executable(name, &go_files.files[path]).map_err(|error| {
-            refused(
+            packing_error(
                 Code::IO,
                 format!("cannot copy {}: {error}", quote_name(path)),
             )

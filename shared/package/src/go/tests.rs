@@ -26,7 +26,7 @@ fn dump(name: &str) -> Vec<u8> {
 
 fn package(size: usize) -> Package {
     let files = [
-        (DUMP, dump("x")),
+        (DUMP_FILE, dump("x")),
         ("linux-amd64/x", executable(AMD64, size)),
         ("linux-arm64/x", executable(ARM64, 3)),
     ];
@@ -79,7 +79,7 @@ fn only_the_canonical_bytes_have_the_digest() {
 fn the_archive_of_a_release_gives_the_same_release() {
     let package = package(10);
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, archive(&package).unwrap()).unwrap();
+    std::fs::write(&file, write_archive(&package).unwrap()).unwrap();
     assert_eq!(
         load(file.path(), &LoadOptions::default())
             .unwrap()
@@ -96,7 +96,7 @@ fn the_header_decides_the_architecture_and_other_programs_are_left_out() {
     let program_without_marker = executable(AMD64, 0)[..HEAD_LEN].to_vec();
     // Each file's name claims the other architecture.
     let files = [
-        (DUMP, dump("x")),
+        (DUMP_FILE, dump("x")),
         ("dist/a/x_linux_arm64", executable(AMD64, 10)),
         ("x-linux-amd64", executable(ARM64, 3)),
         ("tool", program_without_marker.clone()),

@@ -102,7 +102,7 @@ impl<'t> Source<'t> {
             }
         } else if let Some(spec) = spec {
             let bases = search.base_dirs(self.tree, spec);
-            for (module, source) in spec.placed() {
+            for (module, source) in spec.installed_modules() {
                 if let Some(file) = bases
                     .iter()
                     .find_map(|base| self.file(spec.resolve_path(base, source)?))

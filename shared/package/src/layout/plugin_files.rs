@@ -9,8 +9,8 @@ use kctl_shared::fault::Fault;
 use super::candidates::{Candidate, Layout};
 use super::search::{self, Search, is_at_or_above, join, parent};
 use super::{ENTRY_POINTS, Listing, RockspecVersion};
-use crate::DECLARATION;
-use crate::error::{quote_name, refused};
+use crate::DECLARATION_FILE;
+use crate::error::{packing_error, quote_name};
 use crate::path;
 use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::{Node, Tree};
@@ -88,7 +88,7 @@ fn list_code_files(tree: &Tree, root: &str) -> Listing {
     list.retain(|(relative, tree_path)| {
         let is_code = relative.ends_with(".lua")
             || path::is_native_library(relative)
-            || relative == DECLARATION;
+            || relative == DECLARATION_FILE;
         let is_link = matches!(tree.nodes.get(tree_path), Some(Node::Link));
         (is_code || is_link) && !path::is_in_ignored_dir(relative)
     });
@@ -261,7 +261,7 @@ fn list_from_rockspec(
         .collect();
 
     for (relative, tree_path) in list_code_files(tree, root) {
-        let is_lua = relative.ends_with(".lua") || relative == DECLARATION;
+        let is_lua = relative.ends_with(".lua") || relative == DECLARATION_FILE;
         let is_listed =
             listed_sources.contains(&tree_path) || list.iter().any(|(path, _)| *path == relative);
         if is_lua
@@ -305,5 +305,5 @@ fn missing_module_error(spec: &Rockspec, file: &str) -> Fault {
         spec.stem,
         quote_name(file)
     );
-    refused(Code::ROCKSPEC_MODULE_MISSING, message)
+    packing_error(Code::ROCKSPEC_MODULE_MISSING, message)
 }

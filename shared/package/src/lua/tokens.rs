@@ -25,8 +25,7 @@ pub struct Span {
 }
 
 /// The tokens, and the span of each.
-// RENAME: tokenize
-pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
+pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
     let mut tokens = Vec::new();
     let mut spans = Vec::new();
     let mut line = 1;

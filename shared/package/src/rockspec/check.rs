@@ -5,7 +5,7 @@ use kctl_shared::fault::Fault;
 
 use self::Shape::{Bool, Fields, Open, Table, Text, Texts};
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{quote_name, refused};
+use crate::error::{packing_error, quote_name};
 
 /// What a field may hold.
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ const NEWEST: Format = (3, 1);
 pub(super) fn check_fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault> {
     let file = format!("{stem}.rockspec");
     let invalid = |why: String| {
-        refused(
+        packing_error(
             Code::ROCKSPEC_INVALID,
             format!("{}: {why}", quote_name(&file)),
         )

@@ -9,8 +9,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{quote_name, refused};
-use crate::lua::{Span, Token, tokens};
+use crate::error::{packing_error, quote_name};
+use crate::lua::{Span, Token, tokenize};
 
 /// Bytes of a rockspec. Its tokens take some fifty times as much memory.
 const MAX_SOURCE: usize = 128 << 10;
@@ -26,14 +26,14 @@ const KEYWORDS: [&str; 21] = [
 /// `ROCKSPEC_UNREAD`, with the first line that needs Lua.
 pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
     let unread =
-        |why: String| refused(Code::ROCKSPEC_UNREAD, format!("{} {why}", quote_name(name)));
+        |why: String| packing_error(Code::ROCKSPEC_UNREAD, format!("{} {why}", quote_name(name)));
     if source.len() > MAX_SOURCE {
         return Err(unread(format!(
             "has more than {MAX_SOURCE} bytes, too many to read without Lua"
         )));
     }
 
-    let (tokens, spans) = tokens(source);
+    let (tokens, spans) = tokenize(source);
     let mut reader = Reader {
         source,
         tokens: &tokens,

@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::{Evaluator, Rockspec, RockspecGlobals, Value, for_linux};
-use crate::error::{quote_name, refused};
+use crate::error::{packing_error, quote_name};
 
 const MAX_LICENSE_CHARS: usize = 80;
 
@@ -59,7 +59,7 @@ impl RockspecInfo {
             .and_then(|d| d.get("license"))
             .and_then(Value::text);
         let native = spec.native.map(|module| {
-            refused(
+            packing_error(
                 Code::NATIVE_NOT_ALLOWED,
                 format!("its module {} is built from C", quote_name(&module)),
             )
@@ -96,5 +96,5 @@ fn find_source_changes(globals: &RockspecGlobals) -> Option<Fault> {
             .any(|entries| !entries.is_empty())
     })?;
     let message = format!("its rockspec changes the sources with build.{field}");
-    Some(refused(Code::ROCKSPEC_BUILD_TYPE, message))
+    Some(packing_error(Code::ROCKSPEC_BUILD_TYPE, message))
 }

@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 
 use super::value::{Key, RockspecGlobals, Value};
 use super::{Rockspec, for_linux};
-use crate::error::{quote_name, refused};
+use crate::error::{packing_error, quote_name};
 use crate::path;
 
 /// Fields of a rockspec that people put into `build`, where LuaRocks ignores them.
@@ -27,7 +27,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
             spec.stem,
             quote_name(build_type)
         );
-        spec.refusal = Some(refused(Code::ROCKSPEC_BUILD_TYPE, message));
+        spec.refusal = Some(packing_error(Code::ROCKSPEC_BUILD_TYPE, message));
     }
 
     let is_format_3 = globals
@@ -43,12 +43,12 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         .unwrap_or_default();
     if !hooks.is_empty() && spec.refusal.is_none() {
         let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
-        spec.refusal = Some(refused(Code::ROCKSPEC_HOOKS, message));
+        spec.refusal = Some(packing_error(Code::ROCKSPEC_HOOKS, message));
     }
 
     for field in MISPLACED.iter().filter(|f| build.get(f).is_some()) {
         let message = format!("{field} is inside build, where LuaRocks ignores it");
-        spec.oddities.push((Code::ROCKSPEC_MISPLACED, message));
+        spec.warnings.push((Code::ROCKSPEC_MISPLACED, message));
     }
 
     for section in for_linux(Some(build)) {
@@ -72,7 +72,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         for list in [modules, install].into_iter().flatten() {
             if list.table().is_none() {
                 let message = format!("a list of modules is a {}, not a table", list.kind());
-                spec.oddities.push((Code::ROCKSPEC_MODULES, message));
+                spec.warnings.push((Code::ROCKSPEC_MODULES, message));
             }
             for (key, value) in list.table().unwrap_or_default() {
                 add_module(spec, key, value);

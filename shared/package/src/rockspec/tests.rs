@@ -135,9 +135,9 @@ fn build_commands_and_hooks_are_refused() {
 #[test]
 fn the_file_name_must_match_the_package() {
     let of = |stem: &str| Rockspec::of("", stem, &globals(&[]));
-    assert_eq!(of("kong-plugin-x-1.0.0-1").unwrap().oddities, []);
+    assert_eq!(of("kong-plugin-x-1.0.0-1").unwrap().warnings, []);
     assert_eq!(
-        of("kong-plugin-x-0.9.0-1").unwrap().oddities[0].0,
+        of("kong-plugin-x-0.9.0-1").unwrap().warnings[0].0,
         Code::ROCKSPEC_VERSION_MISMATCH
     );
     assert_eq!(
@@ -235,7 +235,7 @@ fn modules_that_are_no_table_are_ignored() {
 fn misplaced_fields_are_reported() {
     let build = table(&[("dependencies", list(&["lua-resty-http"]))]);
     assert_eq!(
-        read(&[("build", Some(build))]).unwrap().oddities[0].0,
+        read(&[("build", Some(build))]).unwrap().warnings[0].0,
         Code::ROCKSPEC_MISPLACED
     );
 }

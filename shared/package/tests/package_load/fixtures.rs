@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kctl_package::{
-    Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, read, refused,
+    Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, packing_error, read,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -39,7 +39,7 @@ pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Pac
 pub fn plugins_in(path: &Path) -> Vec<String> {
     read(path, &LoadOptions::default(), &Lua)
         .unwrap()
-        .several()
+        .ambiguous_names()
         .unwrap()
         .to_vec()
 }
@@ -51,7 +51,7 @@ pub struct Lua;
 impl Evaluator for Lua {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
         let invalid = |e: mlua::Error| {
-            refused(
+            packing_error(
                 Code::ROCKSPEC_INVALID,
                 format!("{name}: {e}").replace('\n', " "),
             )

@@ -150,7 +150,7 @@ fn collect_reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize
             let name = &requirement.name;
             let line = format!("{chain} needs {requirement}");
             if problem.known.provided.has(requirement) {
-                if let Some(why) = problem.known.provided.objection(requirement) {
+                if let Some(why) = problem.known.provided.find_conflict(requirement) {
                     reasons.push(Reason::conflict(format!("{line}, but {why}"), requirement));
                 }
                 continue;
@@ -228,7 +228,7 @@ fn explain_missing(problem: &Problem<'_>, requirement: &Requirement, line: &str)
     let candidates: Vec<_> = problem
         .versions(&requirement.name)
         .iter()
-        .filter(|(rock, _)| requirement.accepts(rock))
+        .filter(|(rock, _)| requirement.matches_name(rock))
         .collect();
     let versions: Vec<&str> = candidates
         .iter()

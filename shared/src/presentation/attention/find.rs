@@ -27,7 +27,7 @@ impl AttentionItem {
         remedy: impl Into<Remedy>,
     ) -> Self {
         Self {
-            grave: severity == Severity::Error,
+            is_error: severity == Severity::Error,
             code,
             node: None,
             subject: None,
@@ -59,9 +59,9 @@ impl AttentionItem {
 }
 
 /// All problems, node by node; errors come before warnings.
-// RENAME: find_problems
-pub fn found(view: &StatusView) -> Vec<AttentionItem> {
-    let mut items: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
+pub fn find_problems(view: &StatusView) -> Vec<AttentionItem> {
+    let mut items: Vec<AttentionItem> =
+        view.cluster.iter().flat_map(find_member_problems).collect();
     for operation in &view.operations {
         items.extend(find_operation_waits(operation, &view.nodes));
     }
@@ -79,8 +79,7 @@ pub fn found(view: &StatusView) -> Vec<AttentionItem> {
 }
 
 /// Problems of the control plane. Without a quorum, only these can be found.
-// RENAME: find_member_problems
-pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
+pub fn find_member_problems(cluster: &ClusterView) -> Vec<AttentionItem> {
     let mut items = Vec::new();
     if cluster.leader.is_none() {
         let message = "the control plane has no leader";

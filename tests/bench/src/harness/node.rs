@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kctl_tests::members::Members;
+use kctl_tests::raft_members::Members;
 use procfs::process::Process;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -84,7 +84,7 @@ impl Node {
             temp.path().join("p").display()
         );
         fs::write(temp.path().join("kong.conf"), text).unwrap();
-        let client = kctl_net::http::direct()
+        let client = kctl_net::http::direct_client()
             .pool_max_idle_per_host(0)
             .timeout(Duration::from_secs(5))
             .build()

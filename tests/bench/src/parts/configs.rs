@@ -35,7 +35,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     let node = cluster.nodes().remove(0);
     let admin = node["admin"].as_str().unwrap().to_owned();
     cluster
-        .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
+        .install(&plugins::working(cluster.temp(), NAME, "1.0.0"))
         .ok();
     request(
         Method::PUT,

@@ -112,7 +112,7 @@ pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {
 async fn install(mut client: Client, root: &Path) {
     for name in PLUGINS {
         let package = load(
-            &plugins::good(root, name, "1.0.0"),
+            &plugins::working(root, name, "1.0.0"),
             &LoadOptions::default(),
             &NoEvaluator,
         )

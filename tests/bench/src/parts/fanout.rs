@@ -59,7 +59,7 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
     let temp = harness::create_temp_dir("kctl-bench-fanout-");
     let mut members = Members::start(&temp.path().join("members"), true);
     let leader = members.leader().await;
-    let memory_before = members.get(&leader).anonymous_kib();
+    let memory_before = members.process(&leader).anonymous_kib();
     let start = Instant::now();
     let agents = Agents::start(count, &members, &temp.path().join("lua"));
     agents.wait_until_connected().await;
@@ -107,7 +107,7 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
         "the leader changed, so the figures mean nothing"
     );
     let memory = members
-        .get(&leader)
+        .process(&leader)
         .anonymous_kib()
         .saturating_sub(memory_before) as f64
         / count as f64;
@@ -118,7 +118,7 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
         "KiB",
     );
 
-    let percent = measure_cpu_percent(members.get(&leader)).await;
+    let percent = measure_cpu_percent(members.process(&leader)).await;
     check(
         "heartbeats, share of a core of the leader",
         percent,
@@ -128,8 +128,8 @@ async fn measure(report: &mut Report, rounds: usize, count: usize) {
 
     // They reconnect after the leader has died.
     let start = Instant::now();
-    members.get_mut(&leader).kill();
-    agents.are_with(|url| *url != leader).await;
+    members.process_mut(&leader).kill();
+    agents.wait_until_connected_to(|url| *url != leader).await;
     check(
         "all are back after the leader was killed",
         start.elapsed().as_secs_f64(),

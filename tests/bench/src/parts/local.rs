@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Instant;
 
 use kctl_tests::Cluster;
-use kctl_tests::lone::LoneKong;
+use kctl_tests::local_kong::LocalKong;
 use kctl_tests::plugins;
 
 use super::rollout::time_after_rest;
@@ -30,7 +30,7 @@ struct Round {
 /// Measures `rounds` of a first install and an upgrade, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) {
     let cluster = harness::start_cluster(1, 1, real_kong);
-    let local_kong = LoneKong::of(harness::start_cluster(1, 1, real_kong));
+    let local_kong = LocalKong::from_cluster(harness::start_cluster(1, 1, real_kong));
 
     // The first round does not count.
     measure_round(&local_kong, &cluster);
@@ -56,9 +56,9 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     report.figure("Status with --local", status_seconds, "s");
 }
 
-fn measure_round(local_kong: &LoneKong, cluster: &Cluster) -> Round {
+fn measure_round(local_kong: &LocalKong, cluster: &Cluster) -> Round {
     let changes = ["1.0.0", "2.0.0"].map(|version| {
-        let source = plugins::good(cluster.temp(), PLUGIN, version);
+        let source = plugins::working(cluster.temp(), PLUGIN, version);
         ChangeTimes {
             local: time_after_rest(|| drop(local_kong.install(&source).ok())),
             cluster: time_after_rest(|| drop(cluster.install(&source).ok())),

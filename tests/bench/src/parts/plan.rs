@@ -160,7 +160,7 @@ fn measure_snapshot(world: &World, rounds: usize) -> f64 {
                 .await
                 .unwrap();
             let start = Instant::now();
-            consensus.snapshot().await.unwrap();
+            consensus.write_snapshot().await.unwrap();
             times.push(millis(start.elapsed()));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

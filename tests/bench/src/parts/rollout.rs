@@ -5,8 +5,8 @@ mod by_hand;
 use std::time::{Duration, Instant};
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::kong_nodes::{attach, use_on_route};
 use kctl_tests::plugins;
-use kctl_tests::shapes::{attach, use_on_route};
 
 use self::by_hand::ByHand;
 use crate::harness::figures::{median, median_by};
@@ -98,7 +98,7 @@ fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
     let install = time_install(cluster, &[NAME.to_owned()], &old_version);
     let upgrade = time_install(cluster, &[NAME.to_owned()], &new_version);
 
-    let source = plugins::good(cluster.temp(), NAME, &new_version);
+    let source = plugins::working(cluster.temp(), NAME, &new_version);
     let shell_loop = time_after_rest(|| by_hand.install(&source, NAME, &new_version));
     let signals = time_after_rest(|| by_hand.signal(NAME, &new_version));
 
@@ -123,7 +123,7 @@ fn time_install(cluster: &Cluster, names: &[String], version: &str) -> f64 {
     command.args(
         names
             .iter()
-            .map(|name| plugins::good(cluster.temp(), name, version)),
+            .map(|name| plugins::working(cluster.temp(), name, version)),
     );
     time_after_rest(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
 }

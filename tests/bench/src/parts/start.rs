@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Measures `rounds` of both starts, with a real Kong or the stand-in.
 pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     let cluster = Cluster::start(3, 1);
-    let sources = PLUGINS.map(|name| plugins::good(cluster.temp(), name, "1.0.0"));
+    let sources = PLUGINS.map(|name| plugins::working(cluster.temp(), name, "1.0.0"));
     for source in &sources {
         cluster.install(source).ok();
     }
@@ -32,7 +32,10 @@ pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     for round in 0..=rounds {
         let baseline_ms = measure_kong_alone(&cluster, round, real_kong, &sources);
         let pod = create_pod(&cluster, &format!("run-{round}"));
-        let supervised_ms = measure(&pod, pod.under_run(&start_command(&pod, real_kong)));
+        let supervised_ms = measure(
+            &pod,
+            pod.supervised_command(&start_command(&pod, real_kong)),
+        );
         if round > 0 {
             baseline_times.push(baseline_ms);
             supervised_times.push(supervised_ms);
@@ -64,7 +67,7 @@ fn create_pod(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
     pod.variables
         .retain(|(name, _)| !name.starts_with("KONG_PG_"));
-    pod.set("KONG_DATABASE", "off");
+    pod.set_variable("KONG_DATABASE", "off");
     pod
 }
 
@@ -80,8 +83,8 @@ fn measure_kong_alone(
         .iter()
         .map(|source| format!("{}/?.lua;", source.display()))
         .collect();
-    pod.set("KONG_LUA_PACKAGE_PATH", &format!("{path};"));
-    pod.set("KONG_PLUGINS", &format!("bundled,{}", PLUGINS.join(",")));
+    pod.set_variable("KONG_LUA_PACKAGE_PATH", &format!("{path};"));
+    pod.set_variable("KONG_PLUGINS", &format!("bundled,{}", PLUGINS.join(",")));
     measure(&pod, pod.command(&start_command(&pod, real_kong)))
 }
 
@@ -90,7 +93,7 @@ fn measure(pod: &Pod, command: Command) -> f64 {
     let start = Instant::now();
     let mut container = pod.spawn(command);
     let loaded_plugins = loop {
-        if let Some(loaded_plugins) = pod.loaded() {
+        if let Some(loaded_plugins) = pod.loaded_plugins() {
             break loaded_plugins;
         }
         assert!(container.is_running(), "Kong did not start");
@@ -105,7 +108,7 @@ fn measure(pod: &Pod, command: Command) -> f64 {
             .all(|name| loaded_plugins.get(name).is_some()),
         "{loaded_plugins}"
     );
-    kctl_tests::process::signal(&container.master(), "TERM");
-    container.exit_code();
+    kctl_tests::process::signal(&container.master_pid(), "TERM");
+    container.wait_for_exit();
     elapsed_ms
 }

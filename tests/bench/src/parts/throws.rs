@@ -1,9 +1,9 @@
 //! For how long clients get errors when an upgrade brings a plugin that throws on every request.
 
 use kctl_tests::clients::Clients;
+use kctl_tests::kong_nodes::{use_on_route_to, wait_until_served};
 use kctl_tests::plugins;
 use kctl_tests::rocks::WebServer;
-use kctl_tests::shapes::{until_served, use_on_route_to};
 
 use crate::harness::figures::median;
 use crate::harness::report::Report;
@@ -19,11 +19,11 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
     let cluster = harness::start_cluster(1, 3, real_kong);
     let upstream = WebServer::start(cluster.temp(), None);
     cluster
-        .install(&plugins::good(cluster.temp(), NAME, WORKING_VERSION))
+        .install(&plugins::working(cluster.temp(), NAME, WORKING_VERSION))
         .ok();
     use_on_route_to(&cluster, NAME, &upstream.url);
-    until_served(&cluster.nodes(), Some(WORKING_VERSION));
-    let clients = Clients::of(&cluster.nodes());
+    wait_until_served(&cluster.nodes(), Some(WORKING_VERSION));
+    let clients = Clients::start(&cluster.nodes());
 
     let mut seconds = Vec::new();
     for round in 0..rounds {
@@ -31,7 +31,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
         let broken_plugin =
             plugins::with_code(cluster.temp(), NAME, &format!("2.{round}.0"), THROWING_CODE);
         cluster.install(&broken_plugin).fails_with("PLUGIN_THROWS");
-        until_served(&cluster.nodes(), Some(WORKING_VERSION));
+        wait_until_served(&cluster.nodes(), Some(WORKING_VERSION));
 
         let errors = clients.take_errors();
         let first = errors.first().expect("no client got an error");

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use kctl_tests::kong_nodes::{str_field, use_on_route};
 use kctl_tests::plugins;
 use kctl_tests::resources::{anonymous_kib, cpu_time};
-use kctl_tests::shapes::{text, use_on_route};
 
 use crate::harness::report::{Report, Target};
 use crate::harness::{self, RealKong};
@@ -31,14 +31,14 @@ const HEAP_GROWTH_TARGET: Target = Target::AtMost(2.0);
 pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>) {
     let cluster = harness::start_cluster(1, 1, real_kong);
     cluster
-        .install(&plugins::good(cluster.temp(), NAME, "1.0.0"))
+        .install(&plugins::working(cluster.temp(), NAME, "1.0.0"))
         .ok();
     use_on_route(&cluster, NAME);
     let node = &cluster.nodes()[0];
     let agent_pid = u32::try_from(node["agent_pid"].as_u64().unwrap()).unwrap();
     let mut log = OpenOptions::new()
         .append(true)
-        .open(Path::new(text(node, "prefix")).join("logs/access.log"))
+        .open(Path::new(str_field(node, "prefix")).join("logs/access.log"))
         .unwrap();
 
     // Warm up, then measure without an operation.
@@ -52,7 +52,7 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>) {
     );
 
     // Measure again during an upgrade that pauses after its canary.
-    let upgrade = plugins::good(cluster.temp(), NAME, "1.1.0");
+    let upgrade = plugins::working(cluster.temp(), NAME, "1.1.0");
     let source = upgrade.to_str().unwrap();
     let id = cluster
         .kctl(&[

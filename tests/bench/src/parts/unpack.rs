@@ -33,7 +33,7 @@ pub fn run(report: &mut Report, rounds: usize) {
     let rock_file = sources
         .path()
         .join(format!("{}.all.rock", rock::stem(&package)));
-    std::fs::write(&rock_file, rock::rock(&package).unwrap()).unwrap();
+    std::fs::write(&rock_file, rock::write_rock(&package).unwrap()).unwrap();
 
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

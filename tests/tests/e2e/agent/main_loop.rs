@@ -31,7 +31,7 @@ impl AgentFixture {
     /// Publishes version 1.0.0 of a working plugin.
     fn publish_good(&self, name: &str) -> ReleaseRef {
         self.dir
-            .publish(&plugins::good(&self.dir.path("sources"), name, "1.0.0"))
+            .publish(&plugins::working(&self.dir.path("sources"), name, "1.0.0"))
     }
 
     /// Adds the release to the spec, as staged and enabled.

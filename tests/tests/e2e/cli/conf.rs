@@ -91,7 +91,7 @@ fn add_and_remove_change_only_the_plugin_list() {
         let before = snapshot_dir(dir.path());
         let output = kctl_conf(&["add", "hello", "--kong", version, "--dry-run"], &conf);
         assert_eq!(output.code, 0, "{version}: {output:?}");
-        assert!(output.out.contains("hello"), "{version}: {output:?}");
+        assert!(output.stdout.contains("hello"), "{version}: {output:?}");
         assert_eq!(snapshot_dir(dir.path()), before, "{version}");
 
         let output = kctl_conf(&["add", "hello", "--kong", version], &conf);
@@ -108,7 +108,7 @@ fn add_and_remove_change_only_the_plugin_list() {
         );
 
         let report = kctl_conf(&["get", "--kong", version, "-o", "json"], &conf);
-        let report: serde_json::Value = serde_json::from_str(&report.out).unwrap();
+        let report: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
         assert!(
             report["plugins"]
                 .as_array()
@@ -188,7 +188,7 @@ fn unusual_values_are_edited_correctly_or_rejected() {
             ),
             Some(code) => {
                 assert_eq!(output.code, exit_code::ERROR, "{text:?} {output:?}");
-                assert!(output.err.contains(code), "{text:?} {output:?}");
+                assert!(output.stderr.contains(code), "{text:?} {output:?}");
                 assert_eq!(fs::read_to_string(&conf).unwrap(), text);
             }
         }
@@ -255,7 +255,7 @@ fn unsuitable_files_and_names_are_rejected() {
     ] {
         let output = kctl_conf(&[&["add"], more].concat(), &path(name));
         assert_eq!(output.code, exit_status, "{name} {more:?}: {output:?}");
-        assert!(output.err.contains(code), "{name} {more:?}: {output:?}");
+        assert!(output.stderr.contains(code), "{name} {more:?}: {output:?}");
         assert_eq!(snapshot_dir(dir.path()), before, "{name} {more:?}");
     }
 }
@@ -293,13 +293,13 @@ fn malformed_lists_are_rejected_with_the_corrected_line() {
             assert_eq!(output.code, exit_code::ERROR, "{list} {args:?}: {output:?}");
             assert!(is_unchanged, "{list} {args:?}: {output:?}");
             for part in [code, "line 2", "plugins = bundled,my-auth"] {
-                assert!(output.err.contains(part), "{list} {args:?}: {output:?}");
+                assert!(output.stderr.contains(part), "{list} {args:?}: {output:?}");
             }
         }
         let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
         assert_eq!(got.code, 0, "{list}: {got:?}");
         assert!(
-            got.err.contains("plugins = bundled,my-auth"),
+            got.stderr.contains("plugins = bundled,my-auth"),
             "{list}: {got:?}"
         );
     }
@@ -350,9 +350,9 @@ fn files_that_are_no_kong_conf_are_rejected() {
             let (output, is_unchanged) = run_on_text(name, &text, args);
             assert_eq!(output.code, exit_code::ERROR, "{name} {args:?}: {output:?}");
             assert!(is_unchanged, "{name} {args:?}: {output:?}");
-            assert!(output.out.is_empty(), "{name} {args:?}: {output:?}");
-            assert!(output.err.contains(code), "{name} {args:?}: {output:?}");
-            assert!(output.err.contains(hint), "{name} {args:?}: {output:?}");
+            assert!(output.stdout.is_empty(), "{name} {args:?}: {output:?}");
+            assert!(output.stderr.contains(code), "{name} {args:?}: {output:?}");
+            assert!(output.stderr.contains(hint), "{name} {args:?}: {output:?}");
         }
     }
 }
@@ -367,14 +367,14 @@ fn lines_that_kong_ignores_are_named() {
         let (output, is_unchanged) = run_on_text("kong.conf", text.as_bytes(), &["add", "x"]);
         assert_eq!(output.code, exit_code::ERROR, "{text}: {output:?}");
         assert!(is_unchanged, "{text}: {output:?}");
-        assert!(output.err.contains("line 1"), "{text}: {output:?}");
+        assert!(output.stderr.contains("line 1"), "{text}: {output:?}");
         assert!(
-            output.err.contains("plugins = bundled,audit"),
+            output.stderr.contains("plugins = bundled,audit"),
             "{text}: {output:?}"
         );
         let (got, _) = run_on_text("kong.conf", text.as_bytes(), &["get"]);
-        assert_eq!(got.out, "bundled\n", "{text}: {got:?}");
-        assert!(got.err.contains("line 1"), "{text}: {got:?}");
+        assert_eq!(got.stdout, "bundled\n", "{text}: {got:?}");
+        assert!(got.stderr.contains("line 1"), "{text}: {got:?}");
     }
 
     // Ignored lines for other settings only cause warnings.
@@ -382,11 +382,11 @@ fn lines_that_kong_ignores_are_named() {
     let (output, is_unchanged) = run_on_text("kong.conf", text, &["add", "x", "-o", "json"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(!is_unchanged, "{output:?}");
-    let report: serde_json::Value = serde_json::from_str(&output.out).unwrap();
+    let report: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
     let warnings = report["warnings"].as_array().unwrap();
     assert_eq!(warnings.len(), 2, "{report}");
-    assert!(output.err.contains("line 2"), "{output:?}");
-    assert!(output.err.contains("lines 3, 4"), "{output:?}");
+    assert!(output.stderr.contains("line 2"), "{output:?}");
+    assert!(output.stderr.contains("lines 3, 4"), "{output:?}");
 }
 
 #[test]
@@ -397,22 +397,22 @@ fn an_old_plugin_list_needs_the_kong_version() {
         assert_eq!(output.code, exit_code::USAGE, "{output:?}");
         assert!(is_unchanged, "{output:?}");
         for part in ["KONG_VERSION_NEEDED", "--kong", "plugins = bundled,stamp"] {
-            assert!(output.err.contains(part), "{output:?}");
+            assert!(output.stderr.contains(part), "{output:?}");
         }
     }
 
     let (output, _) = run_on_text("kong.conf", old_conf, &["add", "audit", "--kong", "0.13.1"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.is_empty(), "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
     assert!(
-        output.out.contains("custom_plugins = stamp,audit"),
+        output.stdout.contains("custom_plugins = stamp,audit"),
         "{output:?}"
     );
 
     let (output, _) = run_on_text("kong.conf", old_conf, &["add", "audit", "--kong", "3.4"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.err.contains("plugins = bundled,audit,stamp"),
+        output.stderr.contains("plugins = bundled,audit,stamp"),
         "{output:?}"
     );
 
@@ -423,7 +423,7 @@ fn an_old_plugin_list_needs_the_kong_version() {
         &["add", "audit"],
     );
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.is_empty(), "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
 }
 
 #[test]
@@ -491,11 +491,11 @@ fn names_of_kongs_own_plugins_are_edited_too() {
         b"plugins = bundled,stamp\n",
         &["remove", "acl"],
     );
-    assert!(output.err.contains("PLUGIN_IN_BUNDLED"), "{output:?}");
-    assert!(output.err.contains("plugins = acme,"), "{output:?}");
+    assert!(output.stderr.contains("PLUGIN_IN_BUNDLED"), "{output:?}");
+    assert!(output.stderr.contains("plugins = acme,"), "{output:?}");
     let (output, _) = run_on_text("kong.conf", b"plugins = bundled\n", &["add", "a,b"]);
     assert!(
-        output.err.contains("kctl conf add a b --conf "),
+        output.stderr.contains("kctl conf add a b --conf "),
         "{output:?}"
     );
 }

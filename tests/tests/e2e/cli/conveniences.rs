@@ -27,9 +27,9 @@ fn complete_in_bash(config: &std::path::Path, line: &str) -> Vec<String> {
 
     let output = KctlOutput::from(bash.output().unwrap());
     assert_eq!(output.code, 0, "{line}");
-    assert_eq!(output.err.as_str(), "", "{line}");
+    assert_eq!(output.stderr.as_str(), "", "{line}");
     output
-        .out
+        .stdout
         .split_whitespace()
         .filter(|word| !word.starts_with('-'))
         .map(str::to_owned)
@@ -70,7 +70,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         "abcd2222-0000-4000-8000-000000000000",
     ];
     let install = |version: &str, extra_args: &[&str]| {
-        let path = plugins::good(cluster.temp(), "probe", version);
+        let path = plugins::working(cluster.temp(), "probe", version);
         cluster
             .kctl(
                 &[
@@ -118,7 +118,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
     let ambiguous = cluster.kctl(&["operation", "abort", "abcd"]);
     assert_error(&ambiguous, exit_code::NOT_FOUND, "ambiguous");
     assert!(
-        ids.iter().all(|id| ambiguous.err.contains(id)),
+        ids.iter().all(|id| ambiguous.stderr.contains(id)),
         "{ambiguous:?}"
     );
     assert_error(
@@ -146,7 +146,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         let output = cluster.kctl(&[noun, "list", "--no-headers"]);
         assert_eq!(
             output
-                .out
+                .stdout
                 .lines()
                 .filter_map(|line| line.split(' ').next())
                 .collect::<Vec<_>>(),
@@ -154,7 +154,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         );
     }
     until("the node to show its value of plugins", || {
-        let text = cluster.kctl(&["node", "get", "kong-1"]).out;
+        let text = cluster.kctl(&["node", "get", "kong-1"]).stdout;
         let line = text.lines().find(|line| line.starts_with("  plugins = "))?;
         (line.contains("probe") && line.contains("kong.conf")).then_some(())
     });

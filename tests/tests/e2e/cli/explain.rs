@@ -21,10 +21,13 @@ fn kctl(args: &[&str]) -> KctlOutput {
 fn a_code_is_explained_as_text_and_as_json() {
     let output = kctl(&["explain", "in_use_not_enabled"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.starts_with("IN_USE_NOT_ENABLED\n"), "{output:?}");
-    assert!(output.out.contains("to do"), "{output:?}");
+    assert!(
+        output.stdout.starts_with("IN_USE_NOT_ENABLED\n"),
+        "{output:?}"
+    );
+    assert!(output.stdout.contains("to do"), "{output:?}");
     let json: Value =
-        serde_json::from_str(&kctl(&["explain", "KONG_DOWN", "-o", "json"]).out).unwrap();
+        serde_json::from_str(&kctl(&["explain", "KONG_DOWN", "-o", "json"]).stdout).unwrap();
     for key in ["code", "family", "means", "why", "todo"] {
         assert!(json[key].is_string(), "{json}");
     }
@@ -32,11 +35,11 @@ fn a_code_is_explained_as_text_and_as_json() {
 
 #[test]
 fn without_an_argument_all_codes_are_listed() {
-    let list: Value = serde_json::from_str(&kctl(&["explain", "-o", "json"]).out).unwrap();
+    let list: Value = serde_json::from_str(&kctl(&["explain", "-o", "json"]).stdout).unwrap();
     assert_eq!(list.as_array().unwrap().len(), codes::all().count());
     // The table has a header line.
     assert_eq!(
-        kctl(&["explain"]).out.lines().count(),
+        kctl(&["explain"]).stdout.lines().count(),
         codes::all().count() + 1
     );
 }
@@ -45,10 +48,10 @@ fn without_an_argument_all_codes_are_listed() {
 fn an_unknown_code_fails_and_suggests_a_similar_one() {
     let unknown = kctl(&["explain", "IN_USE_NOT_ENABLD"]);
     assert_eq!(unknown.code, exit_code::NOT_FOUND);
-    assert_eq!(unknown.out.as_str(), "");
-    assert!(unknown.err.contains("CODE_UNKNOWN"), "{unknown:?}");
+    assert_eq!(unknown.stdout.as_str(), "");
+    assert!(unknown.stderr.contains("CODE_UNKNOWN"), "{unknown:?}");
     assert!(
-        unknown.err.contains("did you mean IN_USE_NOT_ENABLED"),
+        unknown.stderr.contains("did you mean IN_USE_NOT_ENABLED"),
         "{unknown:?}"
     );
     assert_eq!(kctl(&["explain", "qqqqqqqq"]).code, exit_code::NOT_FOUND);

@@ -9,8 +9,8 @@ use std::process::{Child, Stdio};
 use kctl_tests::browser::{Browser, Scripts};
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, request};
+use kctl_tests::kong_nodes::{str_field, use_on_route, use_on_route_to, wait_until_served};
 use kctl_tests::rocks::WebServer;
-use kctl_tests::shapes::{text, until_served, use_on_route, use_on_route_to};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
@@ -37,7 +37,7 @@ impl Proxy {
             .read_line(&mut link)
             .unwrap();
         browser.open(link.trim());
-        browser.sees("#attention", "Needs attention");
+        browser.wait_for_text("#attention", "Needs attention");
         proxy
     }
 }
@@ -68,15 +68,15 @@ fn start_install(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
 /// Opens a page of a follower, which asks for a token first.
 fn log_in(cluster: &Cluster, browser: &Browser, path: &str, role: &[&str]) {
     let token = cluster.json(&[&["auth", "token", "create", "--role"], role].concat());
-    let member = text(&cluster.follower(), "http").to_owned();
+    let member = str_field(&cluster.follower(), "http").to_owned();
     browser.open(&format!("{member}{path}"));
-    browser.submit("#token", text(&token, "token"));
+    browser.submit("#token", str_field(&token, "token"));
     assert!(browser.text("footer").contains("Log out"));
 }
 
 /// Waits for a preview that shows `preview_text`, and confirms it with a reason.
 fn confirm(browser: &Browser, preview_text: &str, reason: &str) {
-    browser.sees("main", preview_text);
+    browser.wait_for_text("main", preview_text);
     browser.submit("input[name=reason]", reason);
 }
 
@@ -87,7 +87,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
     };
     let cluster = Cluster::start(1, 3);
     cluster
-        .install(&plugins::good(cluster.temp(), "shown", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "shown", "1.0.0"))
         .ok();
     let upstream = WebServer::start(cluster.temp(), None);
     upstream.fail(
@@ -95,27 +95,27 @@ fn a_rollout_is_followed_promoted_and_undone() {
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
     );
     use_on_route_to(&cluster, "shown", &upstream.url);
-    let _clients = Clients::of(&cluster.nodes());
+    let _clients = Clients::start(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
-    browser.sees("#link", "● live");
+    browser.wait_for_text("#link", "● live");
 
     // The page learns of the operation and of its progress without a reload.
-    browser.run("window.isSame = true");
-    let upgrade = plugins::good(cluster.temp(), "shown", "1.1.0");
+    browser.run_script("window.isSame = true");
+    let upgrade = plugins::working(cluster.temp(), "shown", "1.1.0");
     let id = start_install(
         &cluster,
         &upgrade,
         &["--canary", "1", "--pause-after", "canary", "-m", MARKUP],
     );
-    browser.sees("#operations", "CANARY_PAUSED");
-    assert_eq!(browser.run("return window.isSame"), true);
+    browser.wait_for_text("#operations", "CANARY_PAUSED");
+    assert_eq!(browser.run_script("return window.isSame"), true);
     assert!(browser.text(".about").contains(MARKUP));
     assert!(
         !browser.text(".about").contains("UTC"),
         "the time is relative"
     );
     assert_eq!(
-        browser.run("return document.title"),
+        browser.run_script("return document.title"),
         "▲ upgrade shown 1.1.0 waits · kctl"
     );
     assert!(
@@ -123,29 +123,29 @@ fn a_rollout_is_followed_promoted_and_undone() {
         "the buttons stand for the commands"
     );
 
-    browser.look("overview");
+    browser.check_layout("overview");
     browser.click("CANARY_PAUSED");
-    browser.sees("main", "kctl explain CANARY_PAUSED");
-    browser.look("code");
-    browser.go("/");
+    browser.wait_for_text("main", "kctl explain CANARY_PAUSED");
+    browser.check_layout("code");
+    browser.open_path("/");
 
     // Promote the canary. The preview offers the equivalent command for copying.
     browser.click("upgrade shown 1.1.0");
-    browser.sees(".timeline", "enable wave 2 ○ Pending");
-    browser.sees(".evidence", "new 1.1.0");
-    browser.look("operation");
+    browser.wait_for_text(".timeline", "enable wave 2 ○ Pending");
+    browser.wait_for_text(".evidence", "new 1.1.0");
+    browser.check_layout("operation");
     browser.click("promote");
-    browser.sees(".terminal", &format!("kctl operation promote {id}"));
-    browser.look("promote");
+    browser.wait_for_text(".terminal", &format!("kctl operation promote {id}"));
+    browser.check_layout("promote");
 
-    let origin = browser.run("return location.origin");
+    let origin = browser.run_script("return location.origin");
     browser.devtools(
         "Browser.grantPermissions",
         json!({"origin": origin, "permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}),
     );
-    browser.press("Copy");
+    browser.click_in_page("Copy");
     until("the command to be copied", || {
-        (browser.run("return navigator.clipboard.readText()")
+        (browser.run_script("return navigator.clipboard.readText()")
             == format!("kctl operation promote {id}"))
         .then_some(())
     });
@@ -156,42 +156,42 @@ fn a_rollout_is_followed_promoted_and_undone() {
         "a preview changes nothing"
     );
     confirm(&browser, "the next step begins", "the canary is fine");
-    browser.sees(".operation header", "✔ Succeeded");
+    browser.wait_for_text(".operation header", "✔ Succeeded");
     assert_eq!(
-        cluster.loaded_on("shown"),
+        cluster.loaded_versions("shown"),
         vec![Some("1.1.0".to_owned()); 3]
     );
-    browser.sees(".log", "promote the canary is fine");
+    browser.wait_for_text(".log", "promote the canary is fine");
 
     // Undo the upgrade.
     browser.click("undo");
-    browser.sees(
+    browser.wait_for_text(
         ".plan",
         "shown returns to 1.0.0 (revision 1) on all nodes of group default",
     );
-    browser.look("undo");
+    browser.check_layout("undo");
     confirm(
         &browser,
         "kctl plugin undo shown --to 1 --all-nodes",
         "back again",
     );
-    browser.sees(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    browser.wait_for_text(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 
     // The audit log shows people's actions by default, and the control plane's on request.
     browser.click("Audit");
-    browser.sees("h1", "Audit");
-    browser.sees(".log", "back again");
+    browser.wait_for_text("h1", "Audit");
+    browser.wait_for_text(".log", "back again");
     let identity = cluster.json(&["auth", "whoami"]);
-    assert!(browser.text(".log").contains(text(&identity, "name")));
+    assert!(browser.text(".log").contains(str_field(&identity, "name")));
     assert!(browser.text(".log").contains(MARKUP));
 
-    browser.look("audit");
+    browser.check_layout("audit");
     assert!(!browser.text(".log").contains("control-plane"));
-    browser.go("/audit?by=all&plugin=shown");
+    browser.open_path("/audit?by=all&plugin=shown");
     assert!(browser.text(".log").contains("back again"));
     assert!(browser.text(".log").contains("control-plane"));
-    assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
+    assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     };
     let cluster = Cluster::start(1, 2);
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     use_on_route(&cluster, "moody");
     let file = cluster.temp().join("kong.yaml");
@@ -213,8 +213,8 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     cluster
         .kctl(&["apply", "-f", file.to_str().unwrap(), "--yes"])
         .ok();
-    until_served(&cluster.nodes(), Some("1.0.0"));
-    let _clients = Clients::of(&cluster.nodes());
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
+    let _clients = Clients::start(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
 
     // A release that throws pauses the upgrade. Look at its diff, and abort.
@@ -224,17 +224,17 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         &plugins::with_code(cluster.temp(), "moody", "2.0.0", throwing_code),
         &["--on-failure", "pause"],
     );
-    browser.go(&format!("/operations/{id}"));
-    browser.sees(".timeline", "PLUGIN_THROWS");
-    browser.sees(BUTTONS, "retry abort excuse");
-    browser.look("failing");
+    browser.open_path(&format!("/operations/{id}"));
+    browser.wait_for_text(".timeline", "PLUGIN_THROWS");
+    browser.wait_for_text(BUTTONS, "retry abort excuse");
+    browser.check_layout("failing");
     browser.click("changed files");
-    browser.sees(".diff .added", throwing_code);
-    browser.look("diff");
-    browser.go(&format!("/operations/{id}"));
+    browser.wait_for_text(".diff .added", throwing_code);
+    browser.check_layout("diff");
+    browser.open_path(&format!("/operations/{id}"));
     browser.click("abort");
     confirm(&browser, "rolls back", "");
-    browser.sees(".operation header", "Aborted");
+    browser.wait_for_text(".operation header", "Aborted");
 
     // Change a managed configuration behind kctl's back. The plugin's page shows the drift.
     let node = cluster.node("kong-1");
@@ -246,8 +246,8 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         .unwrap();
     let url = format!(
         "{}/plugins/{}",
-        text(&node, "admin"),
-        text(&managed_entity, "id")
+        str_field(&node, "admin"),
+        str_field(&managed_entity, "id")
     );
     assert_eq!(
         request(
@@ -261,8 +261,8 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     );
 
     browser.click("moody");
-    browser.sees("[data-key=configs]", "service s no kctl ≠ drift");
-    browser.sees("[data-key=configs]", "route r yes others");
+    browser.wait_for_text("[data-key=configs]", "service s no kctl ≠ drift");
+    browser.wait_for_text("[data-key=configs]", "route r yes others");
 
     // Its chart has counted errors during the aborted upgrade.
     let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
@@ -271,15 +271,15 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         during.starts_with(|digit| ('1'..='9').contains(&digit)),
         "{sums}"
     );
-    browser.look("plugin");
+    browser.check_layout("plugin");
 
-    browser.go("/nodes/kong-1");
-    browser.sees(
+    browser.open_path("/nodes/kong-1");
+    browser.wait_for_text(
         "#setting",
-        &format!("plugins = bundled,moody From {}", text(&node, "conf")),
+        &format!("plugins = bundled,moody From {}", str_field(&node, "conf")),
     );
-    browser.sees(".log td", "install moody 1.0.0 enable wave");
-    browser.look("node");
+    browser.wait_for_text(".log td", "install moody 1.0.0 enable wave");
+    browser.check_layout("node");
     for page in [
         "nodes",
         "plugins",
@@ -288,15 +288,15 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         "members",
         "problems",
     ] {
-        browser.go(&format!("/{page}"));
+        browser.open_path(&format!("/{page}"));
         assert!(browser.text("h1").to_lowercase().starts_with(page));
-        browser.look(page);
+        browser.check_layout(page);
     }
 
     // The preview is the text that kctl prints.
-    browser.go("/plugins/moody");
+    browser.open_path("/plugins/moody");
     browser.click("remove");
-    browser.sees(".plan", "Removing will");
+    browser.wait_for_text(".plan", "Removing will");
     let dry_run_text = cluster
         .kctl(&["plugin", "remove", "moody", "--all-nodes", "--dry-run"])
         .ok();
@@ -308,17 +308,17 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
             .starts_with(&browser.text(".plan")),
         "{dry_run_text}"
     );
-    browser.look("remove");
+    browser.check_layout("remove");
 
     // A removal needs the plugin's name typed in.
     browser.submit("input[name=typed]", "another");
-    browser.sees(".banner", "Nothing was changed");
+    browser.wait_for_text(".banner", "Nothing was changed");
     assert_eq!(cluster.newest_operation()["id"], id);
     browser.submit("input[name=typed]", "moody");
-    browser.sees(".removal", "3 purge ✔ Done");
-    browser.look("removal");
-    assert_eq!(cluster.loaded_on("moody"), [None, None]);
-    assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
+    browser.wait_for_text(".removal", "3 purge ✔ Done");
+    browser.check_layout("removal");
+    assert_eq!(cluster.loaded_versions("moody"), [None, None]);
+    assert_eq!(browser.take_errors(), [] as [serde_json::Value; 0]);
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         return;
     };
     let cluster = Cluster::start(3, 3);
-    let sources = plugins::good(cluster.temp(), "shown", "1.0.0");
+    let sources = plugins::working(cluster.temp(), "shown", "1.0.0");
     let id = start_install(
         &cluster,
         &sources,
@@ -336,7 +336,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
     let page = format!("/operations/{id}");
     let reload_until = |path: &str, selector: &str, expected_text: &str| {
         until(expected_text, || {
-            browser.go(path);
+            browser.open_path(path);
             browser.text(selector).contains(expected_text).then_some(())
         });
     };
@@ -345,7 +345,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
     for role in [&["viewer"][..], &["operator", "--group", "other"]] {
         log_in(&cluster, &browser, &page, role);
         assert_eq!(
-            browser.run("return location.pathname"),
+            browser.run_script("return location.pathname"),
             page,
             "the login leads to the page that was asked for"
         );
@@ -353,11 +353,11 @@ fn buttons_follow_the_role_and_work_without_javascript() {
 
         reload_until(&page, ".waits", "_PAUSED");
         for path in [&page, "/", "/nodes/kong-1", "/plugins/shown", "/groups"] {
-            browser.go(path);
+            browser.open_path(path);
             assert_eq!(browser.text(BUTTONS), "", "{role:?} {path}");
             assert_eq!(browser.text(".error"), "", "{role:?} {path}");
         }
-        browser.go(&format!("{page}/promote"));
+        browser.open_path(&format!("{page}/promote"));
         let code = if role == ["viewer"] {
             "ROLE_TOO_LOW"
         } else {
@@ -365,16 +365,16 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         };
         assert!(browser.text(".error").contains(code));
         assert!(browser.text("form.confirm").is_empty());
-        browser.go("/");
+        browser.open_path("/");
         browser.click("Log out");
-        browser.sees("h1", "Log in");
+        browser.wait_for_text("h1", "Log in");
     }
-    browser.look("login");
+    browser.check_layout("login");
 
     // A confirmation approves only the wave that its preview showed.
     log_in(&cluster, &browser, &page, &["operator"]);
     browser.click("promote");
-    browser.sees("main", "the next step begins");
+    browser.wait_for_text("main", "the next step begins");
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
@@ -383,19 +383,19 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         (operation["phase"] == "Paused" && operation["notes"].as_array()?.len() == 3).then_some(())
     });
     confirm(&browser, "the next step begins", "");
-    browser.sees(".banner", "Nothing was changed");
+    browser.wait_for_text(".banner", "Nothing was changed");
     assert_eq!(cluster.operation(&id)["phase"], "Paused");
 
     // Hold the last node, and excuse it when the last wave waits for it.
-    browser.go("/nodes/kong-3");
+    browser.open_path("/nodes/kong-3");
     browser.click("hold");
     confirm(&browser, "kctl node hold kong-3", "a disk is failing");
-    browser.sees("h1.id", "kong-3");
+    browser.wait_for_text("h1.id", "kong-3");
     reload_until("/", ".tiles", "2/3 ▲ 1 held");
 
     browser.click("promote");
     confirm(&browser, "the next step begins", "");
-    browser.sees("h1", "Operation");
+    browser.wait_for_text("h1", "Operation");
     reload_until(&page, BUTTONS, "excuse");
     browser.click("excuse");
     confirm(
@@ -403,6 +403,6 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         "No barrier waits for this node",
         "it is replaced tomorrow",
     );
-    browser.sees("h1", "Operation");
+    browser.wait_for_text("h1", "Operation");
     reload_until(&page, ".operation header", "▲ Succeeded in part");
 }

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::{KctlOutput, get, kctl_binary};
-use kctl_tests::dice::number;
 use kctl_tests::fleet::agents::Agents;
 use kctl_tests::fleet::members::Members;
+use kctl_tests::random::env_number;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -24,14 +24,14 @@ fn kctl_json(servers: &[String], args: &[&str]) -> Value {
         .args(args)
         .env("NO_COLOR", "1");
     let output: KctlOutput = command.output().unwrap().into();
-    assert_eq!(output.code, 0, "{args:?}: {}", output.err);
-    serde_json::from_str(&output.out).unwrap()
+    assert_eq!(output.code, 0, "{args:?}: {}", output.stderr);
+    serde_json::from_str(&output.stdout).unwrap()
 }
 
 /// Installs all plugins with one command, on all nodes at once.
 fn install(root: &Path, servers: &[String]) {
     let sources = PLUGINS.map(|name| {
-        plugins::good(root, name, "1.0.0")
+        plugins::working(root, name, "1.0.0")
             .to_str()
             .unwrap()
             .to_owned()
@@ -55,12 +55,12 @@ fn is_complete_list(nodes: &Value, count: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
-    let count = usize::try_from(number("KCTL_TEST_NODES", 300)).unwrap();
+    let count = usize::try_from(env_number("KCTL_TEST_NODES", 300)).unwrap();
     let temp = tempfile::tempdir().unwrap();
     let mut members = Members::start(&temp.path().join("members"), false);
     let leader = members.leader().await;
     let agents = Agents::start(count, &members, &temp.path().join("lua"));
-    agents.are_with(|url| *url == leader).await;
+    agents.wait_until_connected_to(|url| *url == leader).await;
     let root = temp.path().to_owned();
     let servers = members.urls();
 
@@ -87,10 +87,10 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
         let status = Command::new(kctl_binary())
             .args(["--server", &servers[0], "status"])
             .output();
-        let status = KctlOutput::from(status.unwrap()).out;
+        let status = KctlOutput::from(status.unwrap()).stdout;
         assert!(status.contains(&format!("{count} nodes: ")), "{status}");
         assert!(status.lines().count() < 100, "{status}");
-        for http in members.pages() {
+        for http in members.http_urls() {
             until(&format!("{http} to know all nodes"), || {
                 get(&format!("{http}/api/v1/nodes"))
                     .ok()

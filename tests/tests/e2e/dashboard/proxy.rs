@@ -189,7 +189,7 @@ fn the_link_logs_in_one_browser_and_only_its_own_requests_pass() {
         .output();
     let anonymous = KctlOutput::from(anonymous.unwrap());
     assert_ne!(anonymous.code, 0, "{anonymous:?}");
-    assert!(anonymous.out.is_empty(), "{anonymous:?}");
+    assert!(anonymous.stdout.is_empty(), "{anonymous:?}");
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node_in;
-use kctl_tests::shapes::{stop_kong, text};
+use kctl_tests::extra_nodes::new_node_in;
+use kctl_tests::kong_nodes::{stop_kong, str_field};
 use kctl_tests::{plugins, until};
 
 use crate::fixtures::exit_code;
@@ -18,7 +18,7 @@ fn a_busy_group_hides_no_operation_of_another() {
     let install = |group, names: Vec<String>| {
         let paths: Vec<_> = names
             .iter()
-            .map(|name| plugins::good(cluster.temp(), name, "1.0.0"))
+            .map(|name| plugins::working(cluster.temp(), name, "1.0.0"))
             .collect();
         let mut args = vec![
             "plugin",
@@ -46,7 +46,7 @@ fn a_busy_group_hides_no_operation_of_another() {
     let leader = cluster.leader();
     let get_json = |path: &str| {
         cluster
-            .page(&format!("{}{path}", text(&leader, "http")))
+            .page(&format!("{}{path}", str_field(&leader, "http")))
             .unwrap()
             .1
     };
@@ -69,12 +69,12 @@ fn a_kong_that_is_down_makes_a_request_unavailable() {
 
     let url = format!(
         "{}/api/v1/ConfigService/List",
-        text(&cluster.leader(), "http")
+        str_field(&cluster.leader(), "http")
     );
     let (status, fault) = until("the request to fail", || {
         cluster.post(&url).filter(|(status, _)| *status != 200)
     });
     assert_eq!(status, 503);
-    assert_eq!(text(&fault, "code"), "ADMIN_API_UNREACHABLE");
+    assert_eq!(str_field(&fault, "code"), "ADMIN_API_UNREACHABLE");
     assert_eq!(cluster.kctl(&["config", "list"]).code, exit_code::ERROR);
 }

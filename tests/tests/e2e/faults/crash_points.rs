@@ -8,7 +8,7 @@ mod machine;
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::durable::{SELDOM, STEPS};
+use kctl_node_agent::durable::{RARE_STEPS, STEPS};
 
 use crate::fixtures::agent;
 use machine::{Change, Machine, NodeState};
@@ -121,7 +121,8 @@ fn assert_points_match_steps<'a>(reached_points: impl Iterator<Item = &'a String
     let unknown: Vec<_> = reached_points
         .iter()
         .filter(|point| {
-            !declared_points.contains(**point) && !SELDOM.iter().any(|step| point.starts_with(step))
+            !declared_points.contains(**point)
+                && !RARE_STEPS.iter().any(|step| point.starts_with(step))
         })
         .collect();
     let unreached: Vec<_> = declared_points

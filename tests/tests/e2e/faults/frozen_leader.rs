@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kctl_tests::Cluster;
-use kctl_tests::process::{hold, signal};
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -28,18 +28,22 @@ fn second_wave<'a>(operation: &'a Value, step: &str) -> &'a Value {
 /// Freezes the leader during the second wave of `step`, resumes it after [`FREEZE_TIME`], and waits for the operation to
 /// end.
 fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
-    let reloads_before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
+    let reloads_before: Vec<_> = cluster
+        .nodes()
+        .iter()
+        .map(|n| cluster.sighup_count(n))
+        .collect();
     let output = cluster.kctl(&[args, &["--all-nodes", "--detach"], &WAVES].concat());
     assert_eq!(output.code, 0, "{output:?}");
-    let id = output.out.trim().to_owned();
-    let plan = cluster.waits_for(&id, "CANARY_PAUSED");
+    let id = output.stdout.trim().to_owned();
+    let plan = cluster.wait_for_reason(&id, "CANARY_PAUSED");
 
     // The wave cannot end while one of its agents is frozen.
     let node_id = second_wave(&plan, step)["nodes"][0]["node"]
         .as_str()
         .unwrap();
     let agent_pid = cluster.node(node_id)["agent_pid"].clone();
-    hold(&agent_pid);
+    freeze(&agent_pid);
     cluster.promote(&id);
     until("the second wave", || {
         (second_wave(&cluster.operation(&id), step)["phase"] == "Running").then_some(())
@@ -47,7 +51,7 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
 
     // Freeze the leader in the middle of the wave, and let the agent continue.
     let old_leader = cluster.leader();
-    hold(&old_leader["pid"]);
+    freeze(&old_leader["pid"]);
     signal(&agent_pid, "CONT");
     let started_at = Instant::now();
     let new_leader = until("another leader", || {
@@ -69,7 +73,7 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
         (cluster.operation(&id)["phase"] == "Paused").then_some(())
     });
     cluster.promote(&id);
-    let operation = cluster.wait_ended(&id);
+    let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     assert_eq!(
         operation["steps"].as_array().map(Vec::len),
@@ -82,7 +86,7 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
     }
     for (node, reloads_before) in cluster.nodes().iter().zip(&reloads_before) {
         assert_eq!(
-            cluster.hups(node),
+            cluster.sighup_count(node),
             reloads_before + 1,
             "{} was reloaded twice or not at all",
             node["id"]
@@ -94,17 +98,20 @@ fn freeze_in_the_second_wave(cluster: &Cluster, args: &[&str], step: &str) {
 #[test]
 fn a_frozen_leader_does_not_delay_or_repeat_a_rollout() {
     let cluster = Cluster::start(3, 8);
-    let source = plugins::good(cluster.temp(), NAME, "1.0.0");
+    let source = plugins::working(cluster.temp(), NAME, "1.0.0");
     freeze_in_the_second_wave(
         &cluster,
         &["plugin", "install", source.to_str().unwrap()],
         "enable",
     );
-    assert_eq!(cluster.loaded_on(NAME), vec![Some("1.0.0".to_owned()); 8]);
+    assert_eq!(
+        cluster.loaded_versions(NAME),
+        vec![Some("1.0.0".to_owned()); 8]
+    );
 
     freeze_in_the_second_wave(&cluster, &["plugin", "remove", NAME, "--yes"], "disable");
-    assert_eq!(cluster.loaded_on(NAME), vec![None; 8]);
+    assert_eq!(cluster.loaded_versions(NAME), vec![None; 8]);
     for node in &cluster.nodes() {
-        assert!(cluster.files(node, NAME).is_empty());
+        assert!(cluster.plugin_files(node, NAME).is_empty());
     }
 }

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kctl_tests::Cluster;
-use kctl_tests::dice::{Dice, number};
 use kctl_tests::node_invariants::NodeInvariants;
 use kctl_tests::plugins;
 use kctl_tests::process::kill;
+use kctl_tests::random::{SeededRng, env_number};
 
 const NAME: &str = "tough";
 /// Maximum wait before a kill: about as long as an install on an idle machine.
@@ -19,16 +19,16 @@ const MAX_KILL_DELAY_MS: u64 = 1_800;
 
 #[test]
 fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
-    let wanted_kills = number("KCTL_TEST_KILLS", 30);
-    let (mut rng, seed) = Dice::seeded();
+    let wanted_kills = env_number("KCTL_TEST_KILLS", 30);
+    let (mut rng, seed) = SeededRng::from_env();
     let replay_command = format!(
         "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::kills::/)'"
     );
     println!("{replay_command}");
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp();
-    let first_release = plugins::good(root, NAME, "1.0.0");
-    let second_release = plugins::good(root, NAME, "2.0.0");
+    let first_release = plugins::working(root, NAME, "1.0.0");
+    let second_release = plugins::working(root, NAME, "2.0.0");
     let releases = [
         plugins::files(&first_release, NAME),
         plugins::files(&second_release, NAME),
@@ -46,7 +46,7 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
         let watcher = threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 for node in &invariants {
-                    node.look().unwrap_or_else(|violation| {
+                    node.check().unwrap_or_else(|violation| {
                         panic!("{}: {violation}\n{replay_command}", node.conf.display())
                     });
                 }
@@ -79,7 +79,7 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
 /// Installs, upgrades and removes the plugin in turns, until `wanted_kills` agents were killed. Returns the number of kills.
 fn run_operations_with_kills(
     cluster: &Cluster,
-    rng: &mut Dice,
+    rng: &mut SeededRng,
     wanted_kills: u64,
     sources: &[&Path; 2],
     replay_command: &str,
@@ -100,7 +100,7 @@ fn run_operations_with_kills(
         };
         let output = cluster.kctl(&[&args[..], &["--all-nodes", "--detach"]].concat());
         assert_eq!(output.code, 0, "{args:?}: {output:?}\n{replay_command}");
-        let id = output.out.trim().to_owned();
+        let id = output.stdout.trim().to_owned();
 
         // Up to three kills during each operation.
         for _ in 0..=rng.below(3) {
@@ -122,7 +122,7 @@ fn run_operations_with_kills(
                     .filter(|new_pid| *new_pid > 0 && *new_pid != pid)
             });
         }
-        let operation = cluster.wait_ended(&id);
+        let operation = cluster.wait_until_ended(&id);
         assert!(
             !has_watcher_failed(),
             "{args:?}: see the panic of the watcher\n{replay_command}"
@@ -132,13 +132,13 @@ fn run_operations_with_kills(
             "{args:?}: {operation:#}\n{replay_command}"
         );
         assert_eq!(
-            cluster.loaded_on(NAME),
+            cluster.loaded_versions(NAME),
             vec![version.map(str::to_owned); 2],
             "{args:?}\n{replay_command}"
         );
 
         for node in cluster.nodes() {
-            let files = cluster.files(&node, NAME);
+            let files = cluster.plugin_files(&node, NAME);
             assert_eq!(
                 version.is_some(),
                 !files.is_empty(),

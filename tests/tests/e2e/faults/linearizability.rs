@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use kctl_control_plane::raft::{Consensus, ProposeError};
-use kctl_tests::dice::{Dice, number};
-use kctl_tests::history::{Call, CallResult, Event, Kind, Verdict, check, told};
-use kctl_tests::members::Members;
+use kctl_tests::history::{Call, CallResult, Event, Kind, Verdict, check, to_call_result};
+use kctl_tests::raft_members::Members;
+use kctl_tests::random::{SeededRng, env_number};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -44,9 +44,9 @@ impl Recorder {
     }
 }
 
-fn random_call(rng: &mut Dice, unique_id: &str) -> Call {
-    let node = |rng: &mut Dice| format!("n{}", rng.below(NODES)).parse().unwrap();
-    let plugin = |rng: &mut Dice| format!("p{}", rng.below(PLUGINS)).parse().unwrap();
+fn random_call(rng: &mut SeededRng, unique_id: &str) -> Call {
+    let node = |rng: &mut SeededRng| format!("n{}", rng.below(NODES)).parse().unwrap();
+    let plugin = |rng: &mut SeededRng| format!("p{}", rng.below(PLUGINS)).parse().unwrap();
     match rng.below(10) {
         0..=3 => Call::Register {
             node: node(rng),
@@ -70,16 +70,16 @@ fn random_call(rng: &mut Dice, unique_id: &str) -> Call {
 /// Performs a call. Returns its result, or that it had no effect, or that this is unknown.
 async fn perform_call(member: &Consensus, call: &Call) -> Kind {
     let Some(command) = call.command() else {
-        return match member.linearizable().await {
+        return match member.ensure_linearizable().await {
             Ok(()) => Kind::Ok {
-                told: member.with_state(|s| call.find(s)),
+                told: member.with_state(|s| call.read_from(s)),
             },
             Err(_) => Kind::Fail,
         };
     };
     match member.propose(vec![command]).await {
         Ok(outcomes) => Kind::Ok {
-            told: told(&outcomes[0]),
+            told: to_call_result(&outcomes[0]),
         },
         Err(ProposeError::NotLeader) => Kind::Fail,
         Err(_) => Kind::Info,
@@ -87,7 +87,7 @@ async fn perform_call(member: &Consensus, call: &Call) -> Kind {
 }
 
 /// Mostly picks the leader, and sometimes any member, which may still believe that it leads.
-fn pick_member(members: &[Consensus], rng: &mut Dice) -> Option<Consensus> {
+fn pick_member(members: &[Consensus], rng: &mut SeededRng) -> Option<Consensus> {
     if rng.below(8) == 0 {
         return members.get(rng.below(3) as usize).cloned();
     }
@@ -100,7 +100,7 @@ fn pick_member(members: &[Consensus], rng: &mut Dice) -> Option<Consensus> {
 async fn run_client(
     running_members: RunningMembers,
     recorder: Arc<Recorder>,
-    mut rng: Dice,
+    mut rng: SeededRng,
     name: u64,
 ) {
     let mut process = recorder.next_process.fetch_add(1, Ordering::Relaxed);
@@ -145,8 +145,8 @@ fn list_running(members: &Members) -> Vec<Consensus> {
 /// Runs the clients to their end while members stop and restart, and returns their events.
 async fn record_history(seed: u64) -> Vec<Event> {
     let dir = TempDir::new().unwrap();
-    let mut rng = Dice(seed);
-    let mut members = Members::at(dir.path(), &Members::free_addresses(3), 50);
+    let mut rng = SeededRng(seed);
+    let mut members = Members::new(dir.path(), &Members::free_addresses(3), 50);
     members.start_all().await.unwrap();
     members.leader().await;
 
@@ -157,7 +157,7 @@ async fn record_history(seed: u64) -> Vec<Event> {
             tokio::spawn(run_client(
                 running_members.clone(),
                 recorder.clone(),
-                Dice(rng.below(u64::MAX)),
+                SeededRng(rng.below(u64::MAX)),
                 n,
             ))
         })
@@ -176,7 +176,7 @@ async fn record_history(seed: u64) -> Vec<Event> {
     while !done.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(200 + rng.below(400))).await;
         // Stop one member, mostly the leader, or sometimes all. Then start them again.
-        let leader = members.leading().map(|(id, _)| id);
+        let leader = members.current_leader().map(|(id, _)| id);
         let victims = match (rng.below(4), leader) {
             (0, _) => members.ids(),
             (1, _) | (_, None) => vec![1 + rng.below(3)],
@@ -205,7 +205,7 @@ async fn record_history(seed: u64) -> Vec<Event> {
         let call = Call::Read {
             node: format!("n{n}").parse().unwrap(),
         };
-        let told: CallResult = leader.with_state(|s| call.find(s));
+        let told: CallResult = leader.with_state(|s| call.read_from(s));
         recorder.push(u64::MAX, Kind::Invoke { call });
         recorder.push(u64::MAX, Kind::Ok { told });
     }
@@ -215,8 +215,8 @@ async fn record_history(seed: u64) -> Vec<Event> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_histories_are_linearizable() {
-    let (mut rng, seed) = Dice::seeded();
-    let rounds = number("KCTL_TEST_ROUNDS", 5);
+    let (mut rng, seed) = SeededRng::from_env();
+    let rounds = env_number("KCTL_TEST_ROUNDS", 5);
     let replay_command = format!(
         "KCTL_TEST_ROUNDS={rounds} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::linearizability::/)'"
     );

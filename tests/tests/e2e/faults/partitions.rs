@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::Instant;
 
-use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
+use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster, WORKSTATION};
 use kctl_tests::{plugins, until};
 
 use crate::fixtures::exit_code;
@@ -21,13 +21,15 @@ const REMOVE_PLUGIN: &[&str] = &[
 
 #[test]
 fn a_disconnected_leader_is_replaced_and_commits_nothing() {
-    let Some(net) = Net::start(false) else { return };
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
-    let id = net.begin_paused(&["plugin", "install", source.to_str().unwrap()]);
+    let Some(net) = NetworkCluster::start(false) else {
+        return;
+    };
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
+    let id = net.start_paused_operation(&["plugin", "install", source.to_str().unwrap()]);
 
     // Disconnect the leader while the install is paused.
     let old_leader = net.leader(None);
-    net.hosts.cut(old_leader);
+    net.hosts.disconnect(old_leader);
     let started_at = Instant::now();
     let new_leader = net.leader(Some(old_leader));
     println!(
@@ -39,54 +41,60 @@ fn a_disconnected_leader_is_replaced_and_commits_nothing() {
     let output = net.kctl_on(old_leader, &[old_leader], REMOVE_PLUGIN);
     assert_eq!(output.code, exit_code::UNAVAILABLE, "{output:?}");
     assert!(
-        output.err.contains("NO_QUORUM") || output.err.contains("UNREACHABLE"),
+        output.stderr.contains("NO_QUORUM") || output.stderr.contains("UNREACHABLE"),
         "{output:?}"
     );
 
     // The new leader finishes the install, and the old one catches up once it is reconnected.
     net.kctl(&["operation", "promote", &id, "--detach"]).ok();
-    net.succeeds(&id);
-    net.hosts.mend(old_leader);
+    net.wait_for_success(&id);
+    net.hosts.reconnect(old_leader);
     until("the old leader to follow", || {
         let output = net.kctl_on(
             old_leader,
             &[old_leader],
             &["operation", "status", &id, "-o", "json"],
         );
-        output.out.contains("\"Succeeded\"").then_some(())
+        output.stdout.contains("\"Succeeded\"").then_some(())
     });
 
     for node in NODES {
-        assert_eq!(net.hups(node), 1, "n{node}");
+        assert_eq!(net.sighup_count(node), 1, "n{node}");
     }
-    let id = net.begin(&["plugin", "remove", "remote", "--yes"]);
-    net.succeeds(&id);
+    let id = net.start_operation(&["plugin", "remove", "remote", "--yes"]);
+    net.wait_for_success(&id);
 }
 
 #[test]
 fn a_leader_that_can_send_but_not_receive_is_replaced() {
-    let Some(net) = Net::start(false) else { return };
+    let Some(net) = NetworkCluster::start(false) else {
+        return;
+    };
     let old_leader = net.leader(None);
     let followers: Vec<_> = MEMBERS
         .into_iter()
         .filter(|member| *member != old_leader)
         .collect();
     for follower in &followers {
-        net.hosts.deafen(old_leader, *follower);
+        net.hosts.drop_packets(old_leader, *follower);
     }
 
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
     net.leader(Some(old_leader));
-    let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
-    net.succeeds(&id);
+    let id = net.start_operation(&["plugin", "install", source.to_str().unwrap()]);
+    net.wait_for_success(&id);
 
     for follower in &followers {
-        net.hosts.undeafen(old_leader, *follower);
+        net.hosts.restore_packets(old_leader, *follower);
     }
     until("all members to have the result", || {
         let status_from = |member: u8| {
-            net.kctl_on(DESK, &[member], &["operation", "status", &id, "-o", "json"])
-                .out
+            net.kctl_on(
+                WORKSTATION,
+                &[member],
+                &["operation", "status", &id, "-o", "json"],
+            )
+            .stdout
         };
         MEMBERS
             .iter()
@@ -97,45 +105,51 @@ fn a_leader_that_can_send_but_not_receive_is_replaced() {
 
 #[test]
 fn a_disconnected_agent_is_named_and_catches_up() {
-    let Some(net) = Net::start(false) else { return };
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
+    let Some(net) = NetworkCluster::start(false) else {
+        return;
+    };
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
     // The install waits for the disconnected node, n5, before any node reloads.
-    net.hosts.cut(NODES[1]);
+    net.hosts.disconnect(NODES[1]);
     let disconnected_at = Instant::now();
-    let id = net.begin(&["plugin", "install", source.to_str().unwrap()]);
-    until("the missing node to be named", || net.waits_for(&id, "n5"));
+    let id = net.start_operation(&["plugin", "install", source.to_str().unwrap()]);
+    until("the missing node to be named", || {
+        net.probe_unreachable_agent(&id, "n5")
+    });
     println!(
         "named {:.1} s after it was disconnected",
         disconnected_at.elapsed().as_secs_f64()
     );
     assert_eq!(
-        NODES.map(|node| net.hups(node)),
+        NODES.map(|node| net.sighup_count(node)),
         [0; 3],
         "enabled although a node was unreachable"
     );
 
-    net.hosts.mend(NODES[1]);
+    net.hosts.reconnect(NODES[1]);
     let reconnected_at = Instant::now();
     until("the healed node to report", || {
-        net.waits_for(&id, "n5").is_none().then_some(())
+        net.probe_unreachable_agent(&id, "n5")
+            .is_none()
+            .then_some(())
     });
     println!(
         "reported {:.1} s after it was reconnected",
         reconnected_at.elapsed().as_secs_f64()
     );
-    net.succeeds(&id);
-    assert_eq!(NODES.map(|node| net.hups(node)), [1; 3]);
+    net.wait_for_success(&id);
+    assert_eq!(NODES.map(|node| net.sighup_count(node)), [1; 3]);
 
     // All members are disconnected from each other: no command succeeds, and Kong does not change.
     let confs_before = NODES.map(|node| fs::read(net.path(&format!("conf-{node}"))).unwrap());
     for member in &MEMBERS {
-        net.hosts.cut(*member);
+        net.hosts.disconnect(*member);
     }
 
     let output = net.kctl(REMOVE_PLUGIN);
     assert_eq!(output.code, exit_code::UNAVAILABLE, "{output:?}");
     for member in &MEMBERS {
-        net.hosts.mend(*member);
+        net.hosts.reconnect(*member);
     }
 
     let id = until("the members to elect a leader", || {
@@ -144,7 +158,7 @@ fn a_disconnected_agent_is_named_and_catches_up() {
             NODES.map(|node| fs::read(net.path(&format!("conf-{node}"))).unwrap()),
             confs_before
         );
-        (output.code == 0).then(|| output.out.trim().to_owned())
+        (output.code == 0).then(|| output.stdout.trim().to_owned())
     });
-    net.succeeds(&id);
+    net.wait_for_success(&id);
 }

@@ -18,9 +18,9 @@ use std::time::Duration;
 use kctl_control_plane::state::Command as Change;
 use kctl_control_plane::state::model::NodeFacts;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_tests::dice::number;
-use kctl_tests::members::Members;
-use kctl_tests::process::hold;
+use kctl_tests::process::freeze;
+use kctl_tests::raft_members::Members;
+use kctl_tests::random::env_number;
 use kctl_tests::skip;
 
 // The environment variables that configure the members' process.
@@ -235,7 +235,7 @@ fn run_power_cuts(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, String>
             assert!(!members.has_ended(), "{:?}", members.lines.lock().unwrap());
             (members.count_lines("acknowledged") >= WRITES_BETWEEN_CUTS).then_some(())
         });
-        hold(&members.process.id().into());
+        freeze(&members.process.id().into());
         disk.take_snapshot();
         acknowledged = members.kill();
         disk.restore_snapshot();
@@ -256,7 +256,7 @@ fn disk_or_skip() -> Option<Disk> {
 #[test]
 fn acknowledged_writes_survive_power_cuts_of_all_members() {
     let Some(disk) = disk_or_skip() else { return };
-    let cuts = number("KCTL_TEST_CUTS", 20);
+    let cuts = env_number("KCTL_TEST_CUTS", 20);
     let counters = run_power_cuts(&disk, cuts, "").unwrap();
     println!("{cuts} cuts, {counters} counters acknowledged before the last one, none lost");
 }
@@ -267,7 +267,7 @@ fn a_store_that_does_not_sync_loses_acknowledged_writes() {
     let Some(disk) = disk_or_skip() else { return };
     let outcome = run_power_cuts(
         &disk,
-        number("KCTL_TEST_CUTS", 20),
+        env_number("KCTL_TEST_CUTS", 20),
         kctl_shared::mutant::Mutant::NoFdatasync.name(),
     );
     println!("without syncing: {}", outcome.as_ref().unwrap_err());
@@ -311,7 +311,7 @@ fn register(node: u64, boot: u64) -> Change {
 /// Starts the members, prints the stored counters, and raises them until the process is killed.
 async fn run_members(dir: &Path, addresses: &[String]) {
     // A snapshot every 100 entries, so that cuts also hit snapshots and purges.
-    let mut members = Members::at(dir, addresses, 100);
+    let mut members = Members::new(dir, addresses, 100);
     if let Err(fault) = members.start_all().await {
         return print_line(&format!("{fault}"));
     }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kctl_tests::Cluster;
 use kctl_tests::cluster::request;
-use kctl_tests::dice::{Dice, number};
 use kctl_tests::node_invariants::{Files, NodeInvariants};
 use kctl_tests::plugins;
 use kctl_tests::process::kill;
+use kctl_tests::random::{SeededRng, env_number};
 use serde_json::{Value, json};
 
 const NAME: &str = "tough";
@@ -34,14 +34,20 @@ fn check_removal_order(
     invariants: &[NodeInvariants],
 ) -> Result<(), String> {
     invariants.iter().try_for_each(|node| {
-        node.look()
+        node.check()
             .map_err(|e| format!("{}: {e}", node.conf.display()))
     })?;
 
     // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
-    let purged_node = nodes.iter().find(|n| cluster.files(n, NAME).is_empty());
-    let listing_node = nodes.iter().find(|n| cluster.directive(n).contains(NAME));
-    let running_node = nodes.iter().find(|n| cluster.loaded(n, NAME).is_some());
+    let purged_node = nodes
+        .iter()
+        .find(|n| cluster.plugin_files(n, NAME).is_empty());
+    let listing_node = nodes
+        .iter()
+        .find(|n| cluster.plugins_directive(n).contains(NAME));
+    let running_node = nodes
+        .iter()
+        .find(|n| cluster.loaded_version(n, NAME).is_some());
     if let (Some(purged_node), Some(other)) = (purged_node, listing_node.or(running_node)) {
         return Err(format!(
             "{} has no files of the plugin while {} lists or runs it",
@@ -49,7 +55,9 @@ fn check_removal_order(
         ));
     }
 
-    let disabled_node = nodes.iter().find(|n| !cluster.directive(n).contains(NAME));
+    let disabled_node = nodes
+        .iter()
+        .find(|n| !cluster.plugins_directive(n).contains(NAME));
     if let Some(disabled_node) = disabled_node
         && let Some(left @ 1..) = nodes.iter().find_map(|n| count_entities(cluster, n))
     {
@@ -62,8 +70,8 @@ fn check_removal_order(
 }
 
 /// Kills one process, or sometimes all members at once. Returns the number of killed processes.
-fn kill_random_processes(cluster: &Cluster, rng: &mut Dice) -> u64 {
-    let dev = cluster.dev();
+fn kill_random_processes(cluster: &Cluster, rng: &mut SeededRng) -> u64 {
+    let dev = cluster.dev_json();
     let pids = |list: &str, key: &str| -> Vec<Value> {
         let all = dev[list].as_array().unwrap().iter().map(|p| p[key].clone());
         all.filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
@@ -110,14 +118,14 @@ fn create_entities(cluster: &Cluster) {
 
 #[test]
 fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
-    let wanted_kills = number("KCTL_TEST_KILLS", 30);
-    let (mut rng, seed) = Dice::seeded();
+    let wanted_kills = env_number("KCTL_TEST_KILLS", 30);
+    let (mut rng, seed) = SeededRng::from_env();
     let replay_command = format!(
         "KCTL_TEST_KILLS={wanted_kills} KCTL_TEST_SEED={seed} ./tests/run -P long -E 'test(/^faults::removal_kills::/)'"
     );
     println!("{replay_command}");
     let cluster = Cluster::start(3, NODES);
-    let source = plugins::good(cluster.temp(), NAME, "1.0.0");
+    let source = plugins::working(cluster.temp(), NAME, "1.0.0");
     let releases: [Files; 1] = [plugins::files(&source, NAME)];
     let done = AtomicBool::new(false);
     let check_count = AtomicUsize::new(0);
@@ -144,18 +152,18 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             let args = ["plugin", "remove", NAME, "--yes", "--all-nodes", "--detach"];
             let output = cluster.kctl(&[&args[..], &ONE_NODE_AT_A_TIME].concat());
             assert_eq!(output.code, 0, "{output:?}\n{replay_command}");
-            let id = output.out.trim().to_owned();
+            let id = output.stdout.trim().to_owned();
             let kills_before = kill_count;
             while kill_count < wanted_kills && !watcher.is_finished() {
                 // A random moment, so there is no condition to wait for.
                 std::thread::sleep(Duration::from_millis(rng.below(MAX_KILL_DELAY_MS)));
                 let status = cluster.kctl(&["operation", "status", &id, "-o", "json"]);
-                if status.out.contains("\"Succeeded\"") {
+                if status.stdout.contains("\"Succeeded\"") {
                     break;
                 }
                 kill_count += kill_random_processes(&cluster, &mut rng);
             }
-            let operation = cluster.wait_ended(&id);
+            let operation = cluster.wait_until_ended(&id);
             done.store(true, Ordering::Relaxed);
             assert!(
                 watcher.join().is_ok(),
@@ -175,14 +183,18 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
         // The removal is complete despite the kills.
         for node in cluster.nodes() {
             assert!(
-                cluster.files(&node, NAME).is_empty(),
+                cluster.plugin_files(&node, NAME).is_empty(),
                 "{id} {replay_command}"
             );
             assert!(
-                !cluster.directive(&node).contains(NAME),
+                !cluster.plugins_directive(&node).contains(NAME),
                 "{id} {replay_command}"
             );
-            assert_eq!(cluster.loaded(&node, NAME), None, "{id} {replay_command}");
+            assert_eq!(
+                cluster.loaded_version(&node, NAME),
+                None,
+                "{id} {replay_command}"
+            );
             assert_eq!(
                 count_entities(&cluster, &node),
                 Some(0),

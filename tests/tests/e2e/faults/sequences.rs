@@ -16,8 +16,8 @@ mod websockets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kctl_tests::dice::number;
 use kctl_tests::go;
+use kctl_tests::random::env_number;
 
 use script::{Language, Script};
 use user::User;
@@ -68,7 +68,7 @@ fn run_script(script: &Script) -> Result<(), Failure> {
 /// Leaves commands out while the script still fails in the same way. Each try needs a new gateway, so their number is limited.
 fn shrink(mut failure: Failure) -> Failure {
     let mut rejected_scripts = Vec::new();
-    for _ in 0..number("KCTL_TEST_SHRINKS", 6) {
+    for _ in 0..env_number("KCTL_TEST_SHRINKS", 6) {
         let Some(shorter) = failure
             .script
             .shrink_candidates()
@@ -170,9 +170,9 @@ fn a_value_that_an_undo_drops_returns_with_its_field() {
 #[test]
 #[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
-    let first = number("KCTL_TEST_SEED", 0);
-    let length = number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
-    for seed in first..first + number("KCTL_TEST_SEQUENCES", 40) {
+    let first = env_number("KCTL_TEST_SEED", 0);
+    let length = env_number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
+    for seed in first..first + env_number("KCTL_TEST_SEQUENCES", 40) {
         println!("seed {seed}");
         assert_passes(&Script::random(seed, length));
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use kctl_tests::cluster::{Cluster, kctl_binary, request};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
@@ -31,22 +31,22 @@ fn start_enterprise_cluster(nodes: usize) -> Option<Cluster> {
 /// Installs a plugin, and checks that neither the status nor a doctor finds anything.
 fn assert_needs_no_attention(cluster: &Cluster) {
     cluster
-        .install(&plugins::good(cluster.temp(), "mine", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "mine", "1.0.0"))
         .ok();
 
     wait_for_status(cluster, "Nothing needs attention");
     for node in cluster.nodes() {
-        let details = cluster.json(&["node", "get", text(&node, "id")]);
-        assert_eq!(text(&details, "kong_version"), VERSION, "{details}");
+        let details = cluster.json(&["node", "get", str_field(&node, "id")]);
+        assert_eq!(str_field(&details, "kong_version"), VERSION, "{details}");
         assert_eq!(details["found"], json!([]), "{details}");
 
         let kong_flags = [
             "--conf",
-            text(&node, "conf"),
+            str_field(&node, "conf"),
             "--prefix",
-            text(&node, "prefix"),
+            str_field(&node, "prefix"),
             "--kong",
-            text(&node, "kong"),
+            str_field(&node, "kong"),
         ];
         let doctor = cluster
             .kctl(&[&["doctor", "--local"][..], &kong_flags].concat())
@@ -61,7 +61,7 @@ fn a_paid_plugin_in_the_database_needs_no_attention() {
         return;
     };
     let nodes = cluster.nodes();
-    let url = format!("{}/plugins", text(&nodes[0], "admin"));
+    let url = format!("{}/plugins", str_field(&nodes[0], "admin"));
     assert_eq!(
         request(
             reqwest::Method::POST,
@@ -72,7 +72,7 @@ fn a_paid_plugin_in_the_database_needs_no_attention() {
         .0,
         201
     );
-    reshape(&nodes[1], &[("admin_listen", "off")]);
+    restart_with_settings(&nodes[1], &[("admin_listen", "off")]);
 
     assert_needs_no_attention(&cluster);
 }
@@ -93,8 +93,8 @@ fn a_paid_plugin_in_the_declarative_file_needs_no_attention() {
         ("declarative_config", file.to_str().unwrap()),
     ];
     let nodes = cluster.nodes();
-    reshape(&nodes[0], &without_database);
-    reshape(
+    restart_with_settings(&nodes[0], &without_database);
+    restart_with_settings(
         &nodes[1],
         &[&without_database[..], &[("admin_listen", "off")]].concat(),
     );
@@ -123,7 +123,7 @@ fn add_modules_to_kong(cluster: &Cluster, node: &Value, modules: &[&str]) {
     )
     .unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::rename(script, text(node, "kong")).unwrap();
+    fs::rename(script, str_field(node, "kong")).unwrap();
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
     // A plugin may require the modules that the node reports, and no others.
     let is_module_missing = |name: &str| {
         dry_run_install(name, &format!("require 'kong.tools.{name}'"), &[])
-            .err
+            .stderr
             .contains("not found")
     };
     until("the node's modules", || {
@@ -181,7 +181,7 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
     dry_run_install(PAID_PLUGIN, "", &[]).fails_with("PLUGIN_BUNDLED");
 
     // The leader checks too, whatever Kong the command assumes.
-    let source = plugins::good(cluster.temp(), "brings", "1.0.0");
+    let source = plugins::working(cluster.temp(), "brings", "1.0.0");
     let args = [
         "plugin",
         "install",

@@ -7,10 +7,13 @@ use std::fs;
 use kctl_sandbox::dev::ports;
 use kctl_tests::cluster::{Cluster, get};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node_in;
+use kctl_tests::extra_nodes::new_node_in;
+use kctl_tests::kong_nodes::{
+    install_upgrade_and_undo, remove_and_verify, restart_with_settings, run_kong, str_field,
+    use_on_route, wait_until_served,
+};
 use kctl_tests::process::kill;
 use kctl_tests::relay::Relay;
-use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
 use kctl_tests::{go, plugins, until};
 use serde_json::{Value, json};
 
@@ -19,7 +22,7 @@ use crate::fixtures::output::{assert_contains, wait_for_status};
 
 /// Where the control plane listens for data planes: the address of its proxy, because a control plane has none.
 fn cluster_address(control: &Value) -> &str {
-    text(control, "proxy").strip_prefix("http://").unwrap()
+    str_field(control, "proxy").strip_prefix("http://").unwrap()
 }
 
 /// Paths of the certificate and the key that all nodes of a hybrid cluster share.
@@ -28,7 +31,7 @@ type CertificateFiles = [String; 2];
 fn generate_certificate(cluster: &Cluster, node: &Value) -> CertificateFiles {
     let certificate =
         ["cluster.crt", "cluster.key"].map(|file| cluster.temp().join(file).display().to_string());
-    let kong_output = kong(
+    let kong_output = run_kong(
         node,
         &["hybrid", "gen_cert", &certificate[0], &certificate[1]],
     );
@@ -46,7 +49,7 @@ pub fn make_control_plane(cluster: &Cluster, node: &Value) -> CertificateFiles {
         ("role", "control_plane"),
         ("cluster_listen", cluster_address(node)),
     ];
-    reshape(
+    restart_with_settings(
         node,
         &[&lines[..], &certificate_settings(&certificate)].concat(),
     );
@@ -69,7 +72,7 @@ pub fn make_data_plane(
         ("database", "off"),
         ("cluster_control_plane", cluster_address(control)),
     ];
-    reshape(
+    restart_with_settings(
         node,
         &[
             &lines[..],
@@ -81,7 +84,7 @@ pub fn make_data_plane(
 }
 
 pub fn wait_for_data_planes(control: &Value, count: usize) {
-    let url = format!("{}/clustering/data-planes", text(control, "admin"));
+    let url = format!("{}/clustering/data-planes", str_field(control, "admin"));
     until("the control plane to know its data planes", || {
         let (_, planes) = get(&url).ok()?;
         (planes["data"].as_array()?.len() == count).then_some(())
@@ -101,8 +104,8 @@ fn a_hybrid_cluster_can_be_one_group() {
     );
     make_data_plane(&nodes[2], &nodes[0], &certificate, &[("admin_listen", "")]);
     wait_for_data_planes(&nodes[0], 2);
-    comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
-    goes(&cluster, "golden");
+    install_upgrade_and_undo(&cluster, "golden", || use_on_route(&cluster, "golden"));
+    remove_and_verify(&cluster, "golden");
 }
 
 #[test]
@@ -124,16 +127,16 @@ fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
         Vec::from_iter(
             nodes
                 .iter()
-                .map(|node| go::processes(text(node, "lua_dir"), go::NAME).len()),
+                .map(|node| go::processes(str_field(node, "lua_dir"), go::NAME).len()),
         )
     };
 
     install("1.0.0");
     go::guard_route(&nodes[0], go::NAME);
-    go::until_guarded(&nodes[1..]);
+    go::wait_until_guarded(&nodes[1..]);
     assert_eq!(server_counts(), [0, 1]);
     assert_eq!(
-        go::wrong_answers(&nodes[1..], || drop(install("1.1.0"))),
+        go::wrong_statuses_during(&nodes[1..], || drop(install("1.1.0"))),
         [].into()
     );
 
@@ -149,14 +152,14 @@ fn data_planes_run_a_configuration_when_kctl_says_that_it_is_applied() {
     make_data_plane(&nodes[1], &nodes[0], &certificate, &[("admin_listen", "")]);
     wait_for_data_planes(&nodes[0], 1);
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
-    until_served(&nodes[1..], Some("1.0.0"));
+    wait_until_served(&nodes[1..], Some("1.0.0"));
     let config_hash = || {
         let (_, planes) = get(&format!(
             "{}/clustering/data-planes",
-            text(&nodes[0], "admin")
+            str_field(&nodes[0], "admin")
         ))
         .unwrap();
         planes["data"][0]["config_hash"].clone()
@@ -173,24 +176,24 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
     let (cluster, relay) = start_with_relay(&[("admin_listen", "")]);
     let nodes = cluster.nodes();
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
-    until_served(&nodes[1..], Some("1.0.0"));
+    wait_until_served(&nodes[1..], Some("1.0.0"));
     for change in [
         &["config", "set", "golden", "header=x-other"][..],
         &["plugin", "remove", "golden", "--all-nodes"],
     ] {
         // The change times out and names the data plane. It ends once the connection is back.
-        relay.cut();
+        relay.disconnect();
         let output = cluster.kctl(&[change, &["--yes", "--timeout", "15s"]].concat());
         let names_data_plane = output
-            .err
-            .contains(&format!("data plane {}", text(&nodes[1], "id")));
+            .stderr
+            .contains(&format!("data plane {}", str_field(&nodes[1], "id")));
         assert_eq!(output.code, exit_code::IN_PROGRESS, "{output:?}");
         assert!(names_data_plane, "{output:?}");
-        until_served(&nodes[1..], Some("1.0.0"));
-        relay.mend();
+        wait_until_served(&nodes[1..], Some("1.0.0"));
+        relay.reconnect();
         until("the change to end", || {
             let configs = cluster.json(&["config", "history"]);
             let operations = cluster.json(&["operation", "list"]);
@@ -205,7 +208,7 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
             (are_revisions_applied && have_operations_ended).then_some(())
         });
     }
-    until_served(&nodes[1..], None);
+    wait_until_served(&nodes[1..], None);
 }
 
 #[test]
@@ -233,7 +236,7 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     });
     let edge_nodes = nodes_and_agents.each_ref().map(|(node, _)| node.clone());
     wait_for_data_planes(&control, 2);
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     let install = |group, extra_args: &[&str]| {
         let args = [
             "plugin",
@@ -248,19 +251,19 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     // An install in one group reminds the user of the other.
     until("the two groups to be known as one hybrid cluster", || {
         install("default", &["--dry-run"])
-            .out
+            .stdout
             .contains("--group edge")
             .then_some(())
     });
     let first = install("default", &[]);
     assert_eq!(first.code, 0, "{first:?}");
-    assert!(first.out.contains("--group edge"), "{first:?}");
+    assert!(first.stdout.contains("--group edge"), "{first:?}");
 
     let second = install("edge", &[]);
     assert_eq!(second.code, 0, "{second:?}");
-    assert!(!second.out.contains("--group"), "{second:?}");
+    assert!(!second.stdout.contains("--group"), "{second:?}");
     use_on_route(&cluster, "golden");
-    until_served(&edge_nodes, Some("1.0.0"));
+    wait_until_served(&edge_nodes, Some("1.0.0"));
 
     // The data planes cannot drop the plugin while the control plane has it.
     let remove = |group| cluster.kctl(&["plugin", "remove", "golden", "--group", group, "--yes"]);
@@ -268,16 +271,16 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     assert_ne!(output.code, 0, "{output:?}");
     assert!(
         output
-            .err
+            .stderr
             .contains("kctl plugin remove golden --group default"),
         "{output:?}"
     );
-    until_served(&edge_nodes, Some("1.0.0"));
+    wait_until_served(&edge_nodes, Some("1.0.0"));
 
     for group in ["default", "edge"] {
         remove(group).ok();
     }
-    until_served(&edge_nodes, None);
+    wait_until_served(&edge_nodes, None);
 }
 
 #[test]
@@ -294,7 +297,7 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
         )
     };
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
 
     // Where kctl can scan for configurations itself, it accepts no confirmation.
@@ -312,7 +315,7 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     let command = "kctl plugin remove golden --all-nodes --configs-gone";
     until("the refusal", || {
         change("remove", &["--dry-run"])
-            .err
+            .stderr
             .contains(command)
             .then_some(())
     });
@@ -328,8 +331,8 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
         &change("remove", &["--configs-gone"]).ok(),
         "kctl did not check",
     );
-    assert!(cluster.files(&node, "golden").is_empty());
-    assert!(!cluster.directive(&node).contains("golden"));
+    assert!(cluster.plugin_files(&node, "golden").is_empty());
+    assert!(!cluster.plugins_directive(&node).contains("golden"));
     assert_contains(&cluster.json(&["audit"]).to_string(), "--configs-gone");
     assert_contains(&change("undo", &[]).ok(), "upload schema.lua");
 }
@@ -339,7 +342,7 @@ fn start_with_relay(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let nodes = cluster.nodes();
     let certificate = make_control_plane(&cluster, &nodes[0]);
-    let relay = Relay::to(cluster_address(&nodes[0])).unwrap();
+    let relay = Relay::start(cluster_address(&nodes[0])).unwrap();
     make_data_plane(
         &nodes[1],
         &json!({ "proxy": format!("http://{}", relay.address) }),
@@ -365,15 +368,16 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     wait_for_status(&cluster, "plugin_set_incompatible");
     cluster.kctl(&["config", "undo", "--timeout", "40s"]).ok();
     until("the reason to go", || {
-        (!cluster.kctl(&["status"]).out.contains("_incompatible")).then_some(())
+        (!cluster.kctl(&["status"]).stdout.contains("_incompatible")).then_some(())
     });
 
     // A restarted agent still waits for a revision that a disconnected data plane lacks.
-    relay.cut();
+    relay.disconnect();
     assert_eq!(set("key-auth", "3s").code, exit_code::IN_PROGRESS);
     kill(&control["agent_pid"]);
-    let _agent =
-        Daemon::agent(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
+    let _agent = Daemon::agent(
+        &std::path::Path::new(str_field(&control, "conf")).with_file_name("agent.toml"),
+    );
 
     // Data planes never get a disabled plugin, so this waits only for the revision before.
     let waits = until("the new agent", || {
@@ -392,7 +396,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
             .then_some(output)
     });
     assert_eq!(waits.code, exit_code::IN_PROGRESS, "{waits:?}");
-    assert!(waits.err.contains("data plane kong-2"), "{waits:?}");
+    assert!(waits.stderr.contains("data plane kong-2"), "{waits:?}");
 
     cluster
         .kctl(&["config", "undo", "--to", "1", "--timeout", "20s"])
@@ -405,13 +409,13 @@ fn status_names_a_data_plane_that_is_cut_off() {
     let is_named = || {
         cluster
             .kctl(&["status"])
-            .out
+            .stdout
             .contains("data plane kong-2 has not reached")
     };
     assert!(!is_named());
 
-    relay.cut();
+    relay.disconnect();
     until("the data plane to be named", || is_named().then_some(()));
-    relay.mend();
+    relay.reconnect();
     until("the condition to go", || (!is_named()).then_some(()));
 }

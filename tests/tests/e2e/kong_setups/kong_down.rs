@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::shapes::stop_kong;
-use kctl_tests::shapes::{kong, text};
+use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::kong_nodes::{run_kong, str_field};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -29,18 +29,18 @@ fn write_outdated_release(cluster: &Cluster, name: &str, version: &str) -> PathB
 
 /// Installs without the linter, and checks that kctl gives no warning about `KONG_PLUGINS`.
 fn install(cluster: &Cluster, path: &Path) {
-    let output = cluster.install_unjudged(path);
+    let output = cluster.install_without_lint(path);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(!output.err.contains("KONG_PLUGINS"), "{output:?}");
+    assert!(!output.stderr.contains("KONG_PLUGINS"), "{output:?}");
 }
 
 fn start_kong(node: &Value) -> String {
-    kong(node, &["start", "-c", text(node, "conf")])
+    run_kong(node, &["start", "-c", str_field(node, "conf")])
 }
 
 fn stop_and_wait(cluster: &Cluster, node: &Value) {
     stop_kong(node);
-    let state = || cluster.json(&["node", "get", text(node, "id")])["kong_state"].clone();
+    let state = || cluster.json(&["node", "get", str_field(node, "id")])["kong_state"].clone();
     until("Kong to be down", || (state() == "down").then_some(()));
 }
 
@@ -50,7 +50,7 @@ fn upgrade_kong(cluster: &Cluster, node: &Value) {
     fs::write(
         cluster
             .temp()
-            .join(format!("upgraded-{}", text(node, "id"))),
+            .join(format!("upgraded-{}", str_field(node, "id"))),
         "",
     )
     .unwrap();
@@ -66,16 +66,19 @@ fn assert_starts_with_version(cluster: &Cluster, node: &Value, version: &str) {
     let kong_output = start_kong(node);
     assert!(kong_output.contains("Kong started"), "{kong_output}");
     until("the proof", || {
-        let plugin = cluster.json(&["node", "get", text(node, "id")])["plugins"][0].clone();
+        let plugin = cluster.json(&["node", "get", str_field(node, "id")])["plugins"][0].clone();
         (plugin["stage"] == "Enabled" && plugin["version"] == version).then_some(())
     });
-    assert_eq!(cluster.loaded(node, "alpha").as_deref(), Some(version));
+    assert_eq!(
+        cluster.loaded_version(node, "alpha").as_deref(),
+        Some(version)
+    );
 }
 
 #[test]
 fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    install(&cluster, &plugins::good(cluster.temp(), "beta", "0.9.0"));
+    install(&cluster, &plugins::working(cluster.temp(), "beta", "0.9.0"));
     install(&cluster, &write_outdated_release(&cluster, "beta", "1.0.0"));
     install(
         &cluster,
@@ -88,24 +91,30 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
     // A fix that does not load either is rejected.
     let missing_dependency = plugins::BROKEN[3];
     cluster
-        .install_unjudged(&missing_dependency.write(cluster.temp(), "alpha"))
-        .fails_with(missing_dependency.words);
+        .install_without_lint(&missing_dependency.write(cluster.temp(), "alpha"))
+        .fails_with(missing_dependency.expected_error);
 
     // The first fix warns that the other plugin is still broken. Neither claims that Kong runs.
-    let install_output = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
+    let install_output = cluster.install(&plugins::working(cluster.temp(), "alpha", "2.0.0"));
     let undo_output = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
     assert!(
         install_output
-            .err
+            .stderr
             .contains("still keeps Kong from starting"),
         "{install_output:?}"
     );
-    assert!(install_output.err.contains("beta"), "{install_output:?}");
-    assert!(!undo_output.err.contains("still keeps"), "{undo_output:?}");
+    assert!(install_output.stderr.contains("beta"), "{install_output:?}");
+    assert!(
+        !undo_output.stderr.contains("still keeps"),
+        "{undo_output:?}"
+    );
 
     for output in [install_output, undo_output] {
-        assert!(!output.out.contains('✔'), "{output:?}");
-        assert!(output.err.contains("▲ kong-2: Kong is down"), "{output:?}");
+        assert!(!output.stdout.contains('✔'), "{output:?}");
+        assert!(
+            output.stderr.contains("▲ kong-2: Kong is down"),
+            "{output:?}"
+        );
     }
     for node in &cluster.nodes() {
         assert_starts_with_version(&cluster, node, "2.0.0");
@@ -126,7 +135,7 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
     upgrade_kong(&cluster, &nodes[0]);
     stop_and_wait(&cluster, &nodes[1]);
 
-    let fix = plugins::good(cluster.temp(), "alpha", "2.0.0");
+    let fix = plugins::working(cluster.temp(), "alpha", "2.0.0");
     let args = [
         "plugin",
         "install",
@@ -136,17 +145,20 @@ fn a_rollback_ends_and_leaves_the_fix_where_the_former_release_does_not_load() {
         "2",
         "--detach",
     ];
-    let id = cluster.kctl(&args).out.trim().to_owned();
+    let id = cluster.kctl(&args).stdout.trim().to_owned();
     until("the pause after the last wave", || {
         (cluster.operation(&id)["phase"] == "Paused").then_some(())
     });
     cluster.kctl(&["operation", "abort", &id]);
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Aborted");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Aborted");
 
     // Only the upgraded node keeps the fix.
     assert_starts_with_version(&cluster, &nodes[0], "2.0.0");
     assert_starts_with_version(&cluster, &nodes[1], "1.0.0");
-    assert_eq!(cluster.loaded(&nodes[2], "alpha").as_deref(), Some("1.0.0"));
+    assert_eq!(
+        cluster.loaded_version(&nodes[2], "alpha").as_deref(),
+        Some("1.0.0")
+    );
 }
 
 #[test]
@@ -157,9 +169,9 @@ fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
     stop_and_wait(&cluster, &node);
     assert!(start_kong(&node).contains("Kong started"));
 
-    let first = cluster.install(&plugins::good(cluster.temp(), "alpha", "1.0.0"));
+    let first = cluster.install(&plugins::working(cluster.temp(), "alpha", "1.0.0"));
     let warnings: Vec<_> = first
-        .err
+        .stderr
         .lines()
         .filter(|line| line.contains("KONG_PLUGINS=bundled,alpha"))
         .collect();
@@ -171,5 +183,5 @@ fn only_the_first_install_warns_of_a_start_that_kctl_cannot_see() {
     until("doctor to find no problem", || {
         (cluster.kctl(&["doctor"]).code == 0).then_some(())
     });
-    install(&cluster, &plugins::good(cluster.temp(), "beta", "1.0.0"));
+    install(&cluster, &plugins::working(cluster.temp(), "beta", "1.0.0"));
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, kctl_binary};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
@@ -40,13 +40,13 @@ fn install_by_hand(
     extra_settings: &[(&str, &str)],
 ) -> PathBuf {
     let root = plugins::with_code(
-        &cluster.temp().join(text(node, "id")),
+        &cluster.temp().join(str_field(node, "id")),
         "by-hand",
         "1.0.0",
         code,
     );
     let path = format!("{}/?.lua;;", root.display());
-    reshape(
+    restart_with_settings(
         node,
         &[
             &[("plugins", "bundled,by-hand"), ("lua_package_path", &path)],
@@ -77,7 +77,7 @@ fn replace_kong_executable(cluster: &Cluster, version: &str) {
         &format!("#!/bin/sh\nexec {} \"$@\"\n", kong.display()),
     );
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::rename(script, text(&cluster.nodes()[0], "kong")).unwrap();
+    fs::rename(script, str_field(&cluster.nodes()[0], "kong")).unwrap();
 }
 
 /// The ids of the nodes that report the condition `code`.
@@ -86,7 +86,7 @@ fn nodes_with_condition<'a>(status: &'a Value, code: &str) -> Vec<&'a str> {
     for node in status["nodes"].as_array().unwrap() {
         let conditions = node["conditions"].as_array().unwrap();
         if conditions.iter().any(|condition| condition["code"] == code) {
-            ids.push(text(node, "id"));
+            ids.push(str_field(node, "id"));
         }
     }
     ids
@@ -162,18 +162,18 @@ fn the_linter_names_installed_plugins_that_the_next_kong_breaks() {
         .ok();
 
     let output = lint(&["--kong", "3.9", "-o", "json"]);
-    let reports: Vec<Value> = serde_json::from_str(&output.out).unwrap();
+    let reports: Vec<Value> = serde_json::from_str(&output.stdout).unwrap();
     let summarize = |report: &Value| {
         let findings = report["findings"].as_array().unwrap().iter();
         let relevant_findings =
             findings.filter(|f| f["severity"] != "note" && f["rule"] != "PRIORITY_TAKEN");
         let rules: String = relevant_findings
-            .map(|finding| format!(" {}", text(finding, "rule")))
+            .map(|finding| format!(" {}", str_field(finding, "rule")))
             .collect();
         format!(
             "{} {}{rules}",
-            text(report, "plugin"),
-            text(report, "verdict")
+            str_field(report, "plugin"),
+            str_field(report, "verdict")
         )
     };
     let expected = [
@@ -225,13 +225,13 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
         cluster.json(&["node", "get", "kong-1"]).get("kong_rocks"),
         None
     );
-    let reloads = cluster.hups(&nodes[0]);
+    let reloads = cluster.sighup_count(&nodes[0]);
 
     // The new Kong is on the disk, while the old one still runs.
     replace_kong_executable(&cluster, "3.9.1");
     let status = wait_for_restart_warnings(&cluster, &["kong-1", "kong-2"]);
     for node in status["nodes"].as_array().unwrap() {
-        assert_eq!(text(node, "kong_version"), "3.4.2");
+        assert_eq!(str_field(node, "kong_version"), "3.4.2");
         assert_eq!(node.get("kong_rocks"), None);
     }
 
@@ -263,5 +263,5 @@ fn the_status_warns_while_the_kong_on_the_disk_would_not_start() {
     wait_for_restart_warnings(&cluster, &["kong-2"]);
     replace_kong_executable(&cluster, "3.4.2");
     wait_for_restart_warnings(&cluster, &[]);
-    assert_eq!(cluster.hups(&nodes[0]), reloads);
+    assert_eq!(cluster.sighup_count(&nodes[0]), reloads);
 }

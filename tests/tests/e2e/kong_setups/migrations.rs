@@ -6,8 +6,8 @@
 use std::fs;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::plugins::with_tables;
-use kctl_tests::shapes::{kong, reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::plugins::with_migrations;
 use kctl_tests::until;
 
 /// Each migration's name, and whether it has a second part. Release N has the first N of them.
@@ -19,14 +19,14 @@ const MIGRATIONS: [(&str, bool); 3] = [
 
 fn kong_migrations(cluster: &Cluster, verb: &str) -> String {
     let node = cluster.node("kong-1");
-    kong(&node, &["migrations", verb, "-c", text(&node, "conf")])
+    run_kong(&node, &["migrations", verb, "-c", str_field(&node, "conf")])
 }
 
 #[test]
 fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
     let cluster = Cluster::start(1, 2);
     let release = |name, migration_count: usize| {
-        with_tables(
+        with_migrations(
             cluster.temp(),
             name,
             &format!("{migration_count}.0.0"),
@@ -44,11 +44,11 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
             "--all-nodes",
             "--detach",
         ]);
-        let id = output.out.trim();
+        let id = output.stdout.trim();
         cluster
             .kctl(&["operation", "excuse", id, "--node", "kong-2", "-m", "away"])
             .ok();
-        cluster.wait_ended(id)
+        cluster.wait_until_ended(id)
     };
 
     // kong-2 still runs release 1, so the second part of release 2 stays pending. That blocks
@@ -73,7 +73,9 @@ fn an_excused_node_delays_the_second_part_but_not_other_plugins() {
             .then_some(())
     });
     assert_eq!(
-        cluster.loaded(&cluster.node("kong-2"), "tabled").as_deref(),
+        cluster
+            .loaded_version(&cluster.node("kong-2"), "tabled")
+            .as_deref(),
         Some("2.0.0")
     );
 }
@@ -83,7 +85,7 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
     let newer_kong = cluster.temp().join("newer");
-    reshape(
+    restart_with_settings(
         &node,
         &[(
             "lua_package_path",
@@ -98,18 +100,18 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
     let step = "return { postgres = { up = 'SELECT 1;', teardown = function() return true end } }";
     fs::write(core.join("999_next.lua"), step).unwrap();
 
-    let plugin = with_tables(cluster.temp(), "tabled", "1.0.0", &MIGRATIONS[..2]);
+    let plugin = with_migrations(cluster.temp(), "tabled", "1.0.0", &MIGRATIONS[..2]);
     // kctl refuses until a person has run both parts of it.
     for verb in ["up", "finish"] {
         let before = kong_migrations(&cluster, "list");
         let output = cluster.install(&plugin);
         assert_ne!(output.code, 0, "{output:?}");
-        assert!(output.err.contains("core (999_next)"), "{output:?}");
+        assert!(output.stderr.contains("core (999_next)"), "{output:?}");
         assert!(
-            output.err.contains(&format!("kong migrations {verb}")),
+            output.stderr.contains(&format!("kong migrations {verb}")),
             "{output:?}"
         );
-        assert!(!output.err.contains("Kong said"), "{output:?}");
+        assert!(!output.stderr.contains("Kong said"), "{output:?}");
 
         let doctor = [
             "doctor",
@@ -117,9 +119,9 @@ fn migrations_of_kong_itself_are_named_and_never_run() {
             "--fix",
             "--migrations",
             "--conf",
-            text(&node, "conf"),
+            str_field(&node, "conf"),
         ];
-        cluster.kctl(&[&doctor[..], &["--kong", text(&node, "kong")]].concat());
+        cluster.kctl(&[&doctor[..], &["--kong", str_field(&node, "kong")]].concat());
         assert_eq!(kong_migrations(&cluster, "list"), before);
         kong_migrations(&cluster, verb);
     }

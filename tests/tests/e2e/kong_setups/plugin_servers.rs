@@ -13,9 +13,9 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::go::{RIGHT, answers, guard_route, until_guarded};
+use kctl_tests::go::{EXPECTED_STATUSES, guard_route, probe_statuses, wait_until_guarded};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::process::kill;
-use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, skip, until};
 use serde_json::Value;
 
@@ -62,8 +62,8 @@ impl NodeWithServer {
             "echo $$ >>{dir}/pids\n[ -e {dir}/broken ] && exit 3\nexec {program} -kong-prefix {dir}\n"
         );
         fs::write(server_dir.join("start"), script).unwrap();
-        let lua = plugins::good(cluster.temp(), "handmade", "1.0.0");
-        reshape(
+        let lua = plugins::working(cluster.temp(), "handmade", "1.0.0");
+        restart_with_settings(
             &node,
             &[
                 ("plugins", "bundled,go-auth,handmade"),
@@ -85,7 +85,7 @@ impl NodeWithServer {
         );
 
         guard_route(&node, "go-auth");
-        let earlier_reloads = cluster.hups(&node);
+        let earlier_reloads = cluster.sighup_count(&node);
         let fixture = Self {
             cluster,
             node,
@@ -93,12 +93,12 @@ impl NodeWithServer {
             earlier_reloads,
             finished_reloads: AtomicUsize::new(0),
         };
-        until_guarded(std::slice::from_ref(&fixture.node));
+        wait_until_guarded(std::slice::from_ref(&fixture.node));
         Some(fixture)
     }
 
     fn reloads(&self) -> usize {
-        self.cluster.hups(&self.node) - self.earlier_reloads
+        self.cluster.sighup_count(&self.node) - self.earlier_reloads
     }
 
     fn started_server_pids(&self) -> Vec<u32> {
@@ -120,7 +120,7 @@ impl NodeWithServer {
             assert!(servers.len() <= reloads + 1, "{servers:?}");
             let is_alone =
                 servers.len() == reloads + 1 && !servers[..reloads].iter().any(is_running);
-            (is_alone && answers(&self.node) == RIGHT).then_some(())
+            (is_alone && probe_statuses(&self.node) == EXPECTED_STATUSES).then_some(())
         });
         self.finished_reloads.store(reloads, Ordering::SeqCst);
     }
@@ -136,9 +136,9 @@ impl NodeWithServer {
                     == Err(RecvTimeoutError::Timeout)
                 {
                     let finished_reloads = self.finished_reloads.load(Ordering::SeqCst);
-                    let answers = answers(&self.node);
+                    let answers = probe_statuses(&self.node);
                     let is_reloading = self.reloads() != finished_reloads;
-                    if answers != RIGHT && !is_reloading {
+                    if answers != EXPECTED_STATUSES && !is_reloading {
                         wrong_answers.push(answers);
                     }
                 }
@@ -151,15 +151,16 @@ impl NodeWithServer {
     }
 
     fn doctor(&self) -> KctlOutput {
-        let conf = text(&self.node, "conf");
-        let kong = text(&self.node, "kong");
+        let conf = str_field(&self.node, "conf");
+        let kong = str_field(&self.node, "kong");
         self.cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
     }
 
     fn wait_for_status(&self, expected_text: &str) -> String {
         until(expected_text, || {
-            Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(expected_text))
+            Some(self.cluster.kctl(&["status"]).stdout)
+                .filter(|status| status.contains(expected_text))
         })
     }
 }
@@ -169,8 +170,8 @@ fn assert_changes_leave_the_server_alone(version: &str) {
         return;
     };
     let cluster = &fixture.cluster;
-    let id = text(&fixture.node, "id");
-    let release = |version: &str| -> PathBuf { plugins::good(cluster.temp(), "hello", version) };
+    let id = str_field(&fixture.node, "id");
+    let release = |version: &str| -> PathBuf { plugins::working(cluster.temp(), "hello", version) };
 
     let wrong_answers = fixture.wrong_answers(|| {
         // The status, the doctor, an adoption and a failed preflight start no server.
@@ -185,7 +186,7 @@ fn assert_changes_leave_the_server_alone(version: &str) {
         cluster.kctl(&["node", "adopt", id, "--yes"]).ok();
         let broken = plugins::broken_init_worker(cluster.temp(), "hello", "0.1.0");
         cluster
-            .install_unjudged(&broken)
+            .install_without_lint(&broken)
             .fails_with("INIT_WORKER_FAILED");
         fixture.assert_reloads(0);
 
@@ -219,7 +220,7 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
     };
     let is_kong_3_4 = fixture
         .cluster
-        .json(&["node", "get", text(&fixture.node, "id")])["kong_version"]
+        .json(&["node", "get", str_field(&fixture.node, "id")])["kong_version"]
         == "3.4.2";
     let effect = if is_kong_3_4 {
         "lets requests through"
@@ -227,7 +228,7 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
         "requests get 500"
     };
     let assert_reported = |words: &str| {
-        for report in [fixture.wait_for_status(words), fixture.doctor().out] {
+        for report in [fixture.wait_for_status(words), fixture.doctor().stdout] {
             for part in [words, effect, "PLUGIN_SERVER_DOWN"] {
                 assert!(report.contains(part), "{part}: {report}");
             }
@@ -240,7 +241,7 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
 
     fs::write(fixture.server_dir.join("broken"), "").unwrap();
     kill(&fixture.started_server_pids()[0].into());
-    assert_ne!(answers(&fixture.node), RIGHT);
+    assert_ne!(probe_statuses(&fixture.node), EXPECTED_STATUSES);
     assert_reported("`go-auth` exited (exit 3)");
     assert_eq!(fixture.reloads(), 0);
 }

@@ -4,8 +4,8 @@
 use std::fs;
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
 use kctl_tests::plugins;
-use kctl_tests::shapes::{kong, reshape, text};
 
 use crate::fixtures::output::wait_for_status;
 
@@ -20,7 +20,7 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
         "_format_version: '3.0'\nroutes:\n- paths: [/r]\n",
     )
     .unwrap();
-    reshape(
+    restart_with_settings(
         &node,
         &[
             ("database", "off"),
@@ -29,39 +29,41 @@ fn the_agent_stops_after_three_reloads_until_a_person_asks_again() {
     );
 
     // This plugin breaks the Admin API whenever it is loaded while the marker file exists.
-    let plugin = plugins::good(cluster.temp(), "hello", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "hello", "1.0.0");
     let api = format!(
         "if io.open('{}') then error('poisoned') end\nreturn {{}}\n",
         marker.display()
     );
     fs::write(plugin.join("kong/plugins/hello/api.lua"), api).unwrap();
-    cluster.install_unjudged(&plugin).ok();
+    cluster.install_without_lint(&plugin).ok();
 
     // Break Kong with a reload by hand. The agent's own reloads cannot help.
     fs::write(&marker, "").unwrap();
-    kong(
+    run_kong(
         &node,
         &[
             "reload",
             "-p",
-            text(&node, "prefix"),
+            str_field(&node, "prefix"),
             "-c",
-            text(&node, "conf"),
+            str_field(&node, "conf"),
         ],
     );
     let status = wait_for_status(&cluster, "REPAIR_STOPPED");
     assert!(status.contains("500"), "{status}");
     assert!(
-        status.contains(&format!("kctl node reconcile {}", text(&node, "id"))),
+        status.contains(&format!("kctl node reconcile {}", str_field(&node, "id"))),
         "{status}"
     );
 
     // The install, the reload by hand, and three by the agent.
-    assert_eq!(cluster.hups(&node), 5);
+    assert_eq!(cluster.sighup_count(&node), 5);
 
     // Once the cause is gone, `node reconcile` allows another reload.
     fs::remove_file(&marker).unwrap();
-    cluster.kctl(&["node", "reconcile", text(&node, "id")]).ok();
+    cluster
+        .kctl(&["node", "reconcile", str_field(&node, "id")])
+        .ok();
     wait_for_status(&cluster, "Nothing needs attention");
-    assert_eq!(cluster.hups(&node), 6);
+    assert_eq!(cluster.sighup_count(&node), 6);
 }

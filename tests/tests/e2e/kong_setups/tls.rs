@@ -4,17 +4,19 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kctl_tests::cluster::{Cluster, KctlOutput, header};
+use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::kong_nodes::{
+    remove_and_verify, restart_with_settings, str_field, use_on_route, wait_until_served,
+};
 use kctl_tests::process::kill;
-use kctl_tests::shapes::{goes, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
 /// Restarts Kong with TLS on the listeners of `servers`, and with `extra_settings`.
 fn enable_tls(node: &Value, servers: &[&str], extra_settings: &[(&str, &str)]) {
-    let conf = fs::read_to_string(text(node, "conf")).unwrap();
+    let conf = fs::read_to_string(str_field(node, "conf")).unwrap();
     let mut listeners = Vec::new();
     for (key, address) in conf.lines().filter_map(|line| line.split_once(" = ")) {
         if servers.contains(&key.trim_end_matches("_listen")) {
@@ -32,7 +34,7 @@ fn enable_tls(node: &Value, servers: &[&str], extra_settings: &[(&str, &str)]) {
         .iter()
         .map(|(key, value)| (*key, value.as_str()))
         .collect();
-    reshape(node, &[&lines, extra_settings].concat());
+    restart_with_settings(node, &[&lines, extra_settings].concat());
 }
 
 /// Writes a new certificate for another host, and returns its path and that of its key.
@@ -55,9 +57,9 @@ fn doctor(cluster: &Cluster, extra_args: &[&str]) -> KctlOutput {
         "doctor",
         "--local",
         "--conf",
-        text(&node, "conf"),
+        str_field(&node, "conf"),
         "--kong",
-        text(&node, "kong"),
+        str_field(&node, "kong"),
         "-o",
         "json",
     ];
@@ -69,13 +71,13 @@ fn plugins_are_managed_with_the_certificates_that_kong_generates() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let node = cluster.node("kong-1");
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
     enable_tls(&node, &["admin", "status"], &[]);
 
     cluster
-        .install(&plugins::good(cluster.temp(), "second", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "second", "2.0.0"))
         .ok();
     cluster
         .kctl(&[
@@ -89,14 +91,14 @@ fn plugins_are_managed_with_the_certificates_that_kong_generates() {
         ])
         .ok();
     until("the configuration to act", || {
-        header(&node, "/r", "x-second")
+        proxy_header(&node, "/r", "x-second")
     });
 
-    goes(&cluster, "golden");
+    remove_and_verify(&cluster, "golden");
     cluster
         .kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"])
         .ok();
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
 #[test]
@@ -113,7 +115,7 @@ fn certificates_may_be_given_as_content_also_for_probes() {
     ];
     enable_tls(&cluster.node("kong-1"), &["admin", "proxy"], &settings);
 
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     let install = [
         "plugin",
         "install",
@@ -127,7 +129,7 @@ fn certificates_may_be_given_as_content_also_for_probes() {
     let output = cluster.kctl(&install);
     assert_ne!(output.code, 0, "{output:?}");
     assert!(
-        format!("{}{}", output.out, output.err).contains("404"),
+        format!("{}{}", output.stdout, output.stderr).contains("404"),
         "{output:?}"
     );
 
@@ -153,15 +155,15 @@ fn a_replaced_certificate_is_trusted_only_by_the_agent_that_verified_it() {
         &[("admin_ssl_cert", &cert), ("admin_ssl_cert_key", &key)],
     );
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
 
     // Replace the file while Kong still serves the old certificate. The doctor knows only the file.
     write_certificate(&cluster, "kong");
     let output = doctor(&cluster, &[]);
     assert_ne!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("ADMIN_API_UNTRUSTED"), "{output:?}");
-    assert!(output.out.contains(&cert), "{output:?}");
+    assert!(output.stdout.contains("ADMIN_API_UNTRUSTED"), "{output:?}");
+    assert!(output.stdout.contains(&cert), "{output:?}");
 
     // The agent still trusts the old one. Its reload makes Kong load the new one.
     cluster.remove("golden").ok();
@@ -193,13 +195,16 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
             (doctor(&cluster, &[]), "requires a client certificate"),
             (doctor_with_key(&other_key), "is not the key of"),
         ] {
-            assert!(output.out.contains(expected_text), "{server}: {output:?}");
+            assert!(
+                output.stdout.contains(expected_text),
+                "{server}: {output:?}"
+            );
         }
         doctor_with_key(&key).ok();
 
         // Without the certificate, the agent could not prove a reload, so it starts none.
-        let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
-        let reloads = cluster.hups(&node);
+        let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
+        let reloads = cluster.sighup_count(&node);
         cluster
             .kctl(&[
                 "plugin",
@@ -216,7 +221,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
                 .contains("kong.admin_cert_file")
                 .then_some(())
         });
-        assert_eq!(cluster.hups(&node), reloads);
+        assert_eq!(cluster.sighup_count(&node), reloads);
 
         // An agent that has the certificate can change the node.
         kill(&node["agent_pid"]);
@@ -230,7 +235,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         )
         .unwrap();
         let _agent = Daemon::agent(&config);
-        cluster.wait_ended(text(&cluster.newest_operation(), "id"));
+        cluster.wait_until_ended(str_field(&cluster.newest_operation(), "id"));
         cluster.install(&plugin).ok();
         cluster.remove("golden").ok();
     }

@@ -40,7 +40,7 @@ fn common_chain_head(cluster: &Cluster, members: &[Value]) -> Option<ChainHead> 
 fn every_change_has_one_record_and_tampering_is_detected() {
     let cluster = Cluster::start(3, 1);
     let root = cluster.temp();
-    let source = plugins::good(root, "noted", "1.0.0");
+    let source = plugins::working(root, "noted", "1.0.0");
     let path = source.to_str().unwrap();
     cluster
         .kctl(&["plugin", "install", path, "--all-nodes", "-m", "CHG-1042"])
@@ -110,7 +110,7 @@ fn every_change_has_one_record_and_tampering_is_detected() {
     });
     let output = cluster.kctl(&["audit", "verify"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains(&before.hash), "{output:?}");
+    assert!(output.stdout.contains(&before.hash), "{output:?}");
 
     for member in &members {
         kill(&member["pid"]);
@@ -127,20 +127,20 @@ fn every_change_has_one_record_and_tampering_is_detected() {
         std::fs::write(&file, text).unwrap();
         cluster.kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
     };
-    verify(&export.out).ok();
-    let output = verify(&export.out.replace("CHG-1042", "CHG-1043"));
+    verify(&export.stdout).ok();
+    let output = verify(&export.stdout.replace("CHG-1042", "CHG-1043"));
     let record_name = format!("record {}", install["seq"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("AUDIT_BROKEN"), "{output:?}");
-    assert!(output.err.contains(&record_name), "{output:?}");
+    assert!(output.stderr.contains("AUDIT_BROKEN"), "{output:?}");
+    assert!(output.stderr.contains(&record_name), "{output:?}");
 
     let other_lines: Vec<_> = export
-        .out
+        .stdout
         .lines()
         .filter(|l| !l.contains("CHG-1042"))
         .collect();
     let output = verify(&other_lines.join("\n"));
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("AUDIT_BROKEN"), "{output:?}");
+    assert!(output.stderr.contains("AUDIT_BROKEN"), "{output:?}");
     assert_eq!(verify("no records").code, exit_code::ERROR);
 }

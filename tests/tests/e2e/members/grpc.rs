@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
-use kctl_sandbox::dev::access::administrator;
+use kctl_sandbox::dev::access::load_admin_credentials;
 use kctl_tests::cluster::Cluster;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -43,7 +43,7 @@ async fn members_support_health_checks_and_reflection() {
         .unwrap();
     for member in cluster.members() {
         let url = member["grpc"].as_str().unwrap().to_owned();
-        let (dialer, bearer) = administrator(&cluster.dir).unwrap();
+        let (dialer, bearer) = load_admin_credentials(&cluster.dir).unwrap();
         let channel =
             InterceptedService::new(dialer.connect(&url, TIMEOUTS).await.unwrap(), bearer);
 

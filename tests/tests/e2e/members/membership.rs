@@ -32,7 +32,7 @@ fn member_pid(cluster: &Cluster, id: u64) -> Value {
 fn join_when_listening(cluster: &Cluster, args: &[&str]) -> KctlOutput {
     until("the new member to listen", || {
         let output = cluster.kctl(&[&["cluster", "join"], args].concat());
-        (!output.err.contains("MEMBER_UNREACHABLE")).then_some(output)
+        (!output.stderr.contains("MEMBER_UNREACHABLE")).then_some(output)
     })
 }
 
@@ -40,8 +40,8 @@ fn join_when_listening(cluster: &Cluster, args: &[&str]) -> KctlOutput {
 fn a_member_is_replaced_while_a_plugin_is_installed() {
     let cluster = Cluster::start_with(3, 2, &["--no-restart"]);
     let root = cluster.temp();
-    let first = plugins::good(root, "first", "1.0.0");
-    let second = plugins::good(root, "second", "1.0.0");
+    let first = plugins::working(root, "first", "1.0.0");
+    let second = plugins::working(root, "second", "1.0.0");
     cluster.install(&first).ok();
 
     // Keep an install paused while the membership changes.
@@ -59,12 +59,12 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         .ok()
         .trim()
         .to_owned();
-    cluster.waits_for(&operation, "CANARY_PAUSED");
+    cluster.wait_for_reason(&operation, "CANARY_PAUSED");
 
     let (_fourth_member, fourth_address) = add_fourth_member(&cluster);
     let removed_id = remove_leader(&cluster);
     cluster.promote(&operation);
-    let status = cluster.wait_ended(&operation);
+    let status = cluster.wait_until_ended(&operation);
     assert_eq!(status["phase"], "Succeeded", "{status:#}");
 
     assert_removed_member_stays_down(&cluster, removed_id);
@@ -76,7 +76,7 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
 
 /// Adds member 4, and checks that it votes only with all artifacts. Also returns its address.
 fn add_fourth_member(cluster: &Cluster) -> (Daemon, String) {
-    let config = cluster.waiting_member(4, "");
+    let config = cluster.configure_joining_member(4, "");
     let process = Daemon::member(&config.path);
     join_when_listening(cluster, &[&config.grpc, "-m", "a new machine"]).ok();
     let artifact_count = std::fs::read_dir(cluster.temp().join("data-4/artifacts"))
@@ -124,23 +124,23 @@ fn assert_removed_member_stays_down(cluster: &Cluster, id: u64) {
     let old_config = cluster.dir.join(format!("members/{id}/member.toml"));
     let mut restarted_member = Daemon::member(&old_config);
     assert_eq!(
-        until("the member to end", || restarted_member.ended()),
+        until("the member to end", || restarted_member.try_exit_code()),
         Some(1)
     );
     assert!(
-        restarted_member.said().contains("MEMBER_REMOVED"),
+        restarted_member.read_log().contains("MEMBER_REMOVED"),
         "{}",
-        restarted_member.said()
+        restarted_member.read_log()
     );
 }
 
 /// I18: a member id is never reused, not even by a member with an empty store.
 fn assert_id_cannot_be_reused(cluster: &Cluster, id: u64) {
-    let config = cluster.waiting_member(id, "");
+    let config = cluster.configure_joining_member(id, "");
     let _impostor = Daemon::member(&config.path);
     let output = join_when_listening(cluster, &[&config.grpc]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("MEMBER_ID_REUSED"), "{output:?}");
+    assert!(output.stderr.contains("MEMBER_ID_REUSED"), "{output:?}");
 }
 
 /// The agents learn the new member's address, and work with it as their leader.
@@ -185,10 +185,11 @@ fn assert_removals_keep_the_quorum(cluster: &Cluster, fourth_address: &str) {
     });
     let output = cluster.kctl(&["cluster", "remove", &live_id.to_string(), "--yes"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("MEMBER_QUORUM"), "{output:?}");
+    assert!(output.stderr.contains("MEMBER_QUORUM"), "{output:?}");
 
     // After a fifth member has joined, the dead one can be removed.
-    let MemberFile { path: config, .. } = cluster.waiting_member(5, &format!("{fourth_address:?}"));
+    let MemberFile { path: config, .. } =
+        cluster.configure_joining_member(5, &format!("{fourth_address:?}"));
     let _fifth = Daemon::member(&config);
     until(
         "the fifth member, which joins without a command, to vote",
@@ -209,10 +210,10 @@ fn a_founder_that_lost_its_data_ends_and_is_replaced() {
 
     let mut restarted_member = Daemon::member(&cluster.member_config(id));
     assert_eq!(
-        until("the member to end", || restarted_member.ended()),
+        until("the member to end", || restarted_member.try_exit_code()),
         Some(1)
     );
-    let log = restarted_member.said();
+    let log = restarted_member.read_log();
     assert!(log.contains("MEMBER_ID_REUSED"), "{log}");
     assert!(log.contains(&format!("kctl cluster remove {id}")), "{log}");
 
@@ -222,7 +223,7 @@ fn a_founder_that_lost_its_data_ends_and_is_replaced() {
     });
     let join_address =
         member(&cluster, other_member_id(&cluster, &[id])).unwrap()["address"].to_string();
-    let _fourth = Daemon::member(&cluster.waiting_member(4, &join_address).path);
+    let _fourth = Daemon::member(&cluster.configure_joining_member(4, &join_address).path);
     until("its replacement to vote", || {
         (member(&cluster, 4)?["role"] == "voter").then_some(())
     });
@@ -245,7 +246,7 @@ fn other_member_id(cluster: &Cluster, excluded_ids: &[u64]) -> u64 {
 fn restoring_an_older_backup_does_not_change_the_nodes() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let root = cluster.temp();
-    let good = |name: &str, version: &str| plugins::good(root, name, version);
+    let good = |name: &str, version: &str| plugins::working(root, name, version);
     cluster.install(&good("kept", "1.0.0")).ok();
     cluster.install(&good("moved", "1.0.0")).ok();
     let backup_file = root.join("backup.tar");
@@ -280,14 +281,14 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
 
     cluster.remove("kept").ok();
     assert_eq!(
-        cluster.loaded_on("later"),
+        cluster.loaded_versions("later"),
         vec![Some("1.0.0".to_owned()); 2]
     );
     assert_eq!(
-        cluster.loaded_on("moved"),
+        cluster.loaded_versions("moved"),
         vec![Some("2.0.0".to_owned()); 2]
     );
-    assert_eq!(cluster.loaded_on("kept"), vec![None; 2]);
+    assert_eq!(cluster.loaded_versions("kept"), vec![None; 2]);
 }
 
 fn take_backup(cluster: &Cluster, file: &Path) {
@@ -321,8 +322,8 @@ fn snapshot_nodes(cluster: &Cluster) -> Vec<NodeSnapshot> {
         .iter()
         .map(|node| NodeSnapshot {
             footprint: cluster.footprint(node),
-            plugin_files: ["kept", "moved", "later"].map(|name| cluster.files(node, name)),
-            reloads: cluster.hups(node),
+            plugin_files: ["kept", "moved", "later"].map(|name| cluster.plugin_files(node, name)),
+            reloads: cluster.sighup_count(node),
         })
         .collect()
 }
@@ -363,7 +364,7 @@ fn kill_member_and_restore(cluster: &Cluster, file: &Path) -> PathBuf {
         config.to_str().unwrap(),
     ]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("BACKUP_DAMAGED"), "{output:?}");
+    assert!(output.stderr.contains("BACKUP_DAMAGED"), "{output:?}");
     assert!(!data.exists(), "{output:?}");
 
     let report = cluster.json(&restore);
@@ -375,7 +376,7 @@ fn kill_member_and_restore(cluster: &Cluster, file: &Path) -> PathBuf {
     // So is a second restore into the same directory.
     let output = cluster.kctl(&restore);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("RESTORE_NOT_EMPTY"), "{output:?}");
+    assert!(output.stderr.contains("RESTORE_NOT_EMPTY"), "{output:?}");
 
     config
 }

@@ -7,9 +7,9 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::{agent_config, new_node};
-use kctl_tests::process::{hold, kill};
-use kctl_tests::shapes::{stop_kong, text};
+use kctl_tests::extra_nodes::{agent_config, new_node};
+use kctl_tests::kong_nodes::{stop_kong, str_field};
+use kctl_tests::process::{freeze, kill};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -56,7 +56,7 @@ fn take_down(node: &Value) {
 
 fn start_kong(cluster: &Cluster, node: &Value) {
     let kong_bin = configured_kong_bin(cluster, &agent_config(node));
-    kong(&kong_bin, &["start", "-c", text(node, "conf")]).ok();
+    kong(&kong_bin, &["start", "-c", str_field(node, "conf")]).ok();
 }
 
 fn wait_until_verified(cluster: &Cluster, id: &str, plugin: &str) {
@@ -74,20 +74,23 @@ fn wait_until_verified(cluster: &Cluster, id: &str, plugin: &str) {
 #[test]
 fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let cluster = Cluster::start(1, 1);
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     cluster.install(&path).ok();
     cluster
-        .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "second", "1.0.0"))
         .ok();
     let (home, config) = new_node(&cluster, "kong-9");
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("probe 1.0.0"), "{output:?}");
-    assert!(output.out.contains("kong.conf was updated"), "{output:?}");
+    assert!(output.stdout.contains("probe 1.0.0"), "{output:?}");
+    assert!(
+        output.stdout.contains("kong.conf was updated"),
+        "{output:?}"
+    );
 
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("was up to date"), "{output:?}");
+    assert!(output.stdout.contains("was up to date"), "{output:?}");
     assert!(
         !home.join("prefix").join("pids/nginx.pid").exists(),
         "sync must not start Kong"
@@ -102,7 +105,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     wait_until_verified(&cluster, "kong-9", "probe");
     wait_until_verified(&cluster, "kong-9", "second");
     assert_eq!(
-        cluster.hups(&node),
+        cluster.sighup_count(&node),
         0,
         "the agent must verify the plugin without a reload"
     );
@@ -112,7 +115,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let before = fs::read_to_string(home.join("kong.conf")).unwrap();
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("is already running"), "{output:?}");
+    assert!(output.stdout.contains("is already running"), "{output:?}");
     assert_eq!(fs::read_to_string(home.join("kong.conf")).unwrap(), before);
     stop_kong(&node);
 }
@@ -120,19 +123,19 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
 #[test]
 fn sync_repairs_files_and_works_without_the_control_plane() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
-    let first = plugins::good(cluster.temp(), "first", "1.0.0");
+    let first = plugins::working(cluster.temp(), "first", "1.0.0");
     cluster.install(&first).ok();
     let node = cluster.node("kong-2");
     let config = agent_config(&node);
 
     // Beside a running agent sync changes nothing, and fails if something is missing. The agent is stopped with a
     // signal here; otherwise it would repair the file during the check.
-    hold(&node["agent_pid"]);
-    let before = fs::read_to_string(text(&node, "conf")).unwrap();
+    freeze(&node["agent_pid"]);
+    let before = fs::read_to_string(str_field(&node, "conf")).unwrap();
     let output = sync(&config, &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("a running agent manages this node"),
+        output.stdout.contains("a running agent manages this node"),
         "{output:?}"
     );
 
@@ -142,11 +145,14 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     fs::write(&handler, "return {}").unwrap();
     let output = sync(&config, &[]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("AGENT_RUNNING"), "{output:?}");
-    assert!(output.err.contains("first"), "{output:?}");
+    assert!(output.stderr.contains("AGENT_RUNNING"), "{output:?}");
+    assert!(output.stderr.contains("first"), "{output:?}");
     sync(&config, &["--best-effort"]).ok();
     fs::write(&handler, &intact_handler).unwrap();
-    assert_eq!(fs::read_to_string(text(&node, "conf")).unwrap(), before);
+    assert_eq!(
+        fs::read_to_string(str_field(&node, "conf")).unwrap(),
+        before
+    );
 
     // sync fetches damaged files again.
     take_down(&node);
@@ -156,15 +162,18 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
         fs::read(release_dir(&node, "first").join("kong/plugins/first/handler.lua")).unwrap(),
         intact_handler
     );
-    assert_eq!(fs::read_to_string(text(&node, "conf")).unwrap(), before);
+    assert_eq!(
+        fs::read_to_string(str_field(&node, "conf")).unwrap(),
+        before
+    );
 
     // Without the control plane sync uses the last known spec, and cannot repair damaged files.
     let member = cluster.members()[0].clone();
-    hold(&member["pid"]);
+    freeze(&member["pid"]);
     let output = sync(&config, &["--wait", "500ms"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("from the last known spec"),
+        output.stdout.contains("from the last known spec"),
         "{output:?}"
     );
 
@@ -172,7 +181,7 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     kill(&member["pid"]);
     let output = sync(&config, &["--wait", "500ms"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("FILES_CHANGED"), "{output:?}");
+    assert!(output.stderr.contains("FILES_CHANGED"), "{output:?}");
     sync(&config, &["--wait", "500ms", "--best-effort"]).ok();
     fs::write(&handler, &intact_handler).unwrap();
 
@@ -180,7 +189,7 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
     let (_, config) = new_node(&cluster, "kong-9");
     let output = sync(&config, &["--wait", "500ms"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("NO_SPEC"), "{output:?}");
+    assert!(output.stderr.contains("NO_SPEC"), "{output:?}");
 }
 
 #[test]
@@ -207,19 +216,19 @@ fn a_rejected_agent_names_the_rejection() {
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
         output
-            .out
+            .stdout
             .contains("because the control plane rejects this agent"),
         "{output:?}"
     );
-    assert!(!output.err.contains("member answered"), "{output:?}");
+    assert!(!output.stderr.contains("member answered"), "{output:?}");
 
     // A new node without its join token, which is the first line, cannot ask at all.
     let with_token = fs::read_to_string(&new_config).unwrap();
     fs::write(&new_config, with_token.split_once('\n').unwrap().1).unwrap();
     let output = sync(&new_config, &["--wait", "500ms"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("NO_SPEC"), "{output:?}");
-    assert!(output.err.contains("cannot ask"), "{output:?}");
+    assert!(output.stderr.contains("NO_SPEC"), "{output:?}");
+    assert!(output.stderr.contains("cannot ask"), "{output:?}");
 }
 
 #[test]
@@ -227,7 +236,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let node = cluster.node("kong-2");
     stop_kong(&node);
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     cluster
         .kctl(&[
             "plugin",
@@ -247,7 +256,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     // While the agent retries, it does not report the node's own conditions.
     until("doctor to report that Kong is down", || {
         let output = cluster.kctl(&["doctor", "-o", "json"]);
-        let report: Value = serde_json::from_str(&output.out).unwrap();
+        let report: Value = serde_json::from_str(&output.stdout).unwrap();
         let has_finding = |code: &str, node: &str| {
             report["findings"]
                 .as_array()
@@ -269,13 +278,13 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     sync(&agent_config(&node), &[]).ok();
     start_kong(&cluster, &node);
     assert_eq!(
-        cluster.loaded(&node, "probe").as_deref(),
+        cluster.loaded_version(&node, "probe").as_deref(),
         Some("1.0.0"),
         "before any agent"
     );
 
     let _agent = Daemon::agent(&agent_config(&node));
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     until("doctor to find no problem", || {
         (cluster.kctl(&["doctor"]).code == 0).then_some(())
     });
@@ -283,14 +292,16 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
 
 /// The directory of a plugin's only release in a node's store.
 fn release_dir(node: &Value, plugin: &str) -> PathBuf {
-    let store = Path::new(text(node, "lua_dir")).join("store").join(plugin);
+    let store = Path::new(str_field(node, "lua_dir"))
+        .join("store")
+        .join(plugin);
     fs::read_dir(store).unwrap().next().unwrap().unwrap().path()
 }
 
 #[test]
 fn sync_fails_and_changes_nothing_if_the_plugin_list_does_not_load() {
     let cluster = Cluster::start(1, 1);
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     cluster.install(&path).ok();
     let (home, config) = new_node(&cluster, "kong-9");
     let conf = home.join("kong.conf");
@@ -300,13 +311,13 @@ fn sync_fails_and_changes_nothing_if_the_plugin_list_does_not_load() {
     fs::write(&conf, &text).unwrap();
     let output = sync(&config, &[]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("NODE_ALREADY_BROKEN"), "{output:?}");
-    assert!(output.err.contains("ghost"), "{output:?}");
+    assert!(output.stderr.contains("NODE_ALREADY_BROKEN"), "{output:?}");
+    assert!(output.stderr.contains("ghost"), "{output:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
 
     let output = sync(&config, &["--best-effort"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("--best-effort"), "{output:?}");
+    assert!(output.stderr.contains("--best-effort"), "{output:?}");
     assert_eq!(fs::read_to_string(&conf).unwrap(), text);
     let usage = Command::new(kctl_binary())
         .args(["node-agent", "sync", "--config", "/x"])

@@ -39,10 +39,10 @@ fn a_healthy_node_has_no_findings_and_is_not_changed() {
 
     let output = run_doctor(&node, &[]);
     assert!(
-        output.out.lines().all(|line| line.starts_with('✔')),
+        output.stdout.lines().all(|line| line.starts_with('✔')),
         "{output:?}"
     );
-    assert!(!output.err.is_empty(), "{output:?}");
+    assert!(!output.stderr.is_empty(), "{output:?}");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn miswritten_lines_of_kong_conf_are_corrected() {
             let before = node.read_conf();
             let output = run_doctor(&node, &["--fix"]);
             assert_eq!(output.code, exit_code::USAGE, "{output:?}");
-            assert!(output.err.contains("CONSENT_REQUIRED"), "{output:?}");
+            assert!(output.stderr.contains("CONSENT_REQUIRED"), "{output:?}");
             assert_eq!(node.read_conf(), before);
         }
         let workers_before = node.workers();
@@ -523,7 +523,7 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
         let output: KctlOutput = command.output().unwrap().into();
         (
             output.code,
-            serde_json::from_str::<Value>(&output.out)
+            serde_json::from_str::<Value>(&output.stdout)
                 .unwrap_or_else(|e| panic!("{e}: {output:?}")),
         )
     };

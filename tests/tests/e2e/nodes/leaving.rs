@@ -4,11 +4,13 @@ use std::fs;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::kong_nodes::{
+    restart_with_settings, str_field, use_on_route_to, wait_until_served,
+};
 use kctl_tests::process::stop;
 use kctl_tests::rocks::WebServer;
-use kctl_tests::shapes::stop_kong;
-use kctl_tests::shapes::{reshape, text, until_served, use_on_route_to};
 use kctl_tests::{plugins, until};
 
 use super::{has_condition, node_status};
@@ -21,7 +23,7 @@ use crate::fixtures::output::assert_contains;
 fn start_with_plugin_in_use() -> (Cluster, WebServer) {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     cluster
-        .install(&plugins::good(cluster.temp(), "used", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "used", "1.0.0"))
         .ok();
     let upstream = WebServer::start(cluster.temp(), None);
     upstream.fail(
@@ -29,7 +31,7 @@ fn start_with_plugin_in_use() -> (Cluster, WebServer) {
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n",
     );
     use_on_route_to(&cluster, "used", &upstream.url);
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
     (cluster, upstream)
 }
 
@@ -37,7 +39,7 @@ fn start_with_plugin_in_use() -> (Cluster, WebServer) {
 fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
     let (cluster, _upstream) = start_with_plugin_in_use();
     let node = cluster.node("kong-2");
-    let _traffic = Clients::of(&cluster.nodes());
+    let _traffic = Clients::start(&cluster.nodes());
     let before = cluster.footprint(&node);
 
     cluster
@@ -54,14 +56,14 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
     assert_eq!(cluster.footprint(&node), before, "no edit and no reload");
 
     let stdout = cluster
-        .install(&plugins::good(cluster.temp(), "used", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "used", "2.0.0"))
         .ok();
     assert!(stdout.contains("on 1/1 node "), "{stdout}");
 
     // A boot gate that the owner has left in place does not wait for the cluster.
     stop(&node["agent_pid"]);
     stop_kong(&node);
-    let conf = fs::read_to_string(text(&node, "conf")).unwrap();
+    let conf = fs::read_to_string(str_field(&node, "conf")).unwrap();
     let config = agent_config(&node);
     let gate = cluster.kctl(&[
         "node-agent",
@@ -73,12 +75,12 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
         config.to_str().unwrap(),
     ]);
     assert_contains(&gate.ok(), "nothing was changed");
-    assert_eq!(fs::read_to_string(text(&node, "conf")).unwrap(), conf);
+    assert_eq!(fs::read_to_string(str_field(&node, "conf")).unwrap(), conf);
 
     // Kong restarts with the plugin even after the agent's state is deleted.
-    fs::remove_dir_all(text(&node, "agent_dir")).unwrap();
-    reshape(&node, &[]);
-    until_served(&[node], Some("1.0.0"));
+    fs::remove_dir_all(str_field(&node, "agent_dir")).unwrap();
+    restart_with_settings(&node, &[]);
+    wait_until_served(&[node], Some("1.0.0"));
 }
 
 #[test]
@@ -103,21 +105,23 @@ fn a_decommission_that_waits_is_cancelled_or_keeps_the_plugins_instead() {
     // A leaving node misses an install, and catches up after the cancellation.
     start_blocked_decommission();
     cluster
-        .install(&plugins::good(cluster.temp(), "missed", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "missed", "1.0.0"))
         .ok();
-    assert_eq!(cluster.loaded(&node, "missed"), None);
+    assert_eq!(cluster.loaded_version(&node, "missed"), None);
 
     decommission(&["--cancel"]).ok();
-    until("the node to catch up", || cluster.loaded(&node, "missed"));
+    until("the node to catch up", || {
+        cluster.loaded_version(&node, "missed")
+    });
     assert!(!has_condition(&node_status(&cluster, "kong-2"), "LEAVING"));
     assert_contains(
         &cluster
-            .install(&plugins::good(cluster.temp(), "used", "2.0.0"))
+            .install(&plugins::working(cluster.temp(), "used", "2.0.0"))
             .ok(),
         "on 2/2 nodes",
     );
 
     start_blocked_decommission();
     decommission(&["--keep-plugins", "--timeout", "60s"]).ok();
-    until_served(&[node], Some("2.0.0"));
+    wait_until_served(&[node], Some("2.0.0"));
 }

@@ -4,9 +4,9 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, kctl_binary};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node;
-use kctl_tests::process::{hold, signal};
-use kctl_tests::shapes::{kong, text};
+use kctl_tests::extra_nodes::new_node;
+use kctl_tests::kong_nodes::{run_kong, str_field};
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 
 use super::{has_condition, id, node_status, start_install};
@@ -17,11 +17,11 @@ use crate::fixtures::output::wait_for_status;
 fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     let cluster = Cluster::start(1, 2);
     let lost_node = cluster.nodes()[1].clone();
-    hold(&lost_node["agent_pid"]);
+    freeze(&lost_node["agent_pid"]);
     until("the node to be lost", || {
         (node_status(&cluster, &id(&lost_node))["state"] == "Lost").then_some(())
     });
-    let path = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let path = plugins::working(cluster.temp(), "golden", "1.0.0");
     let install = |flag| {
         cluster.kctl(&[
             "plugin",
@@ -35,7 +35,7 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     // The plan warns of the node. The install fails at its deadline, and rolls back without it.
     let plan = install("--dry-run");
     assert!(
-        plan.err.contains(&format!(
+        plan.stderr.contains(&format!(
             "kctl operation excuse ID --node {}",
             id(&lost_node)
         )),
@@ -44,10 +44,13 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
 
     let output = install("--node-deadline=10s");
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains("NODE_LOST"), "{output:?}");
-    assert!(output.err.contains("staged files may remain"), "{output:?}");
+    assert!(output.stderr.contains("NODE_LOST"), "{output:?}");
+    assert!(
+        output.stderr.contains("staged files may remain"),
+        "{output:?}"
+    );
     let wait_messages: Vec<_> = output
-        .err
+        .stderr
         .lines()
         .filter(|line| line.contains("AGENT_UNREACHABLE"))
         .collect();
@@ -60,7 +63,7 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     until("the node to catch up", || {
         (!has_condition(&node_status(&cluster, &id(&lost_node)), "LEFT_OVER")).then_some(())
     });
-    assert!(cluster.files(&lost_node, "golden").is_empty());
+    assert!(cluster.plugin_files(&lost_node, "golden").is_empty());
 }
 
 #[test]
@@ -77,14 +80,14 @@ fn no_barrier_passes_while_a_clone_runs() {
     .unwrap();
     assert!(
         Command::new("cp")
-            .args(["-a", text(&original, "agent_dir")])
+            .args(["-a", str_field(&original, "agent_dir")])
             .arg(&home)
             .status()
             .unwrap()
             .success()
     );
     assert!(
-        kong(
+        run_kong(
             &original,
             &["start", "-c", home.join("kong.conf").to_str().unwrap()]
         )
@@ -93,8 +96,11 @@ fn no_barrier_passes_while_a_clone_runs() {
 
     let clone_agent = Daemon::agent(&config);
     wait_for_status(&cluster, "NODE_ID_IN_USE");
-    let operation = start_install(&cluster, &plugins::good(cluster.temp(), "golden", "1.0.0"));
-    cluster.waits_for(&operation, "NODE_ID_IN_USE");
+    let operation = start_install(
+        &cluster,
+        &plugins::working(cluster.temp(), "golden", "1.0.0"),
+    );
+    cluster.wait_for_reason(&operation, "NODE_ID_IN_USE");
 
     // Once the clone is gone, the original needs an approval.
     drop(clone_agent);
@@ -106,9 +112,9 @@ fn no_barrier_passes_while_a_clone_runs() {
             .then_some(())
     });
     cluster.kctl(&["node", "approve", &id(&original)]).ok();
-    assert_eq!(cluster.wait_ended(&operation)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&operation)["phase"], "Succeeded");
     assert_eq!(
-        cluster.loaded(&original, "golden").as_deref(),
+        cluster.loaded_version(&original, "golden").as_deref(),
         Some("1.0.0")
     );
 }
@@ -117,7 +123,7 @@ fn no_barrier_passes_while_a_clone_runs() {
 fn a_plugin_that_the_boot_gate_placed_does_not_count_as_installed_by_hand() {
     let cluster = Cluster::start(1, 1);
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     let (_, config) = new_node(&cluster, "late");
     let gate = Command::new(kctl_binary())
@@ -136,6 +142,9 @@ fn a_plugin_that_the_boot_gate_placed_does_not_count_as_installed_by_hand() {
     drop(agent);
 
     // The plugin is not taken for a foreign one, so an upgrade can begin.
-    assert!(!cluster.kctl(&["status"]).out.contains("BY HAND"));
-    start_install(&cluster, &plugins::good(cluster.temp(), "golden", "1.1.0"));
+    assert!(!cluster.kctl(&["status"]).stdout.contains("BY HAND"));
+    start_install(
+        &cluster,
+        &plugins::working(cluster.temp(), "golden", "1.1.0"),
+    );
 }

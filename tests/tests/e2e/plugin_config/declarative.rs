@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, get, request};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ consumers:
 ";
 
 fn declarative_file(node: &Value) -> PathBuf {
-    Path::new(text(node, "conf")).with_file_name("release.yml")
+    Path::new(str_field(node, "conf")).with_file_name("release.yml")
 }
 
 fn read_file(node: &Value) -> String {
@@ -47,7 +47,7 @@ fn start_cluster(texts: &[&str]) -> Cluster {
         let link = declarative_file(node).with_file_name("current.yml");
         fs::write(declarative_file(node), yaml).unwrap();
         std::os::unix::fs::symlink("release.yml", &link).unwrap();
-        reshape(
+        restart_with_settings(
             node,
             &[
                 ("database", "off"),
@@ -58,7 +58,7 @@ fn start_cluster(texts: &[&str]) -> Cluster {
 
     // An install ends only when every agent has seen its restarted Kong.
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
     until("the files to be kctl's", || {
         (cluster.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
@@ -68,7 +68,7 @@ fn start_cluster(texts: &[&str]) -> Cluster {
 
 /// Loads a configuration into the running Kong, without changing its file.
 fn post_config(node: &Value, config: &str) {
-    let url = format!("{}/config", text(node, "admin"));
+    let url = format!("{}/config", str_field(node, "admin"));
     let (code, answer) = request(Method::POST, &url, Some(json!({ "config": config }))).unwrap();
     assert_eq!(code, 201, "{answer}");
 }
@@ -172,17 +172,17 @@ fn a_change_is_refused_while_a_running_kong_differs_from_its_file() {
         post_config(&nodes[1], &posted_config);
         let output = cluster.kctl(&["config", "set", "golden", "-y", "--timeout", "10s"]);
         assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-        assert!(output.err.contains(expected_text), "{output:?}");
-        assert!(!output.err.contains("-key"), "{output:?}");
+        assert!(output.stderr.contains(expected_text), "{output:?}");
+        assert!(!output.stderr.contains("-key"), "{output:?}");
     }
 
     // An upgrade reloads Kong, so it is refused too.
-    let upgrade = plugins::good(cluster.temp(), "golden", "2.0.0");
+    let upgrade = plugins::working(cluster.temp(), "golden", "2.0.0");
     let output = cluster.install(&upgrade);
     assert_ne!(output.code, 0, "{output:?}");
     assert!(format!("{output:?}").contains("route extra"), "{output:?}");
     assert_eq!(
-        get(&format!("{}/routes/extra", text(&nodes[1], "admin")))
+        get(&format!("{}/routes/extra", str_field(&nodes[1], "admin")))
             .unwrap()
             .0,
         200
@@ -212,8 +212,8 @@ fn a_configuration_that_only_one_file_has_is_not_overwritten() {
     ]);
     let output = cluster.kctl(&["config", "set", "key-auth", "--enabled", "false", "-y"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.out.contains("kong-2"), "{output:?}");
-    assert!(output.out.contains("CONFIG_NOT_OURS"), "{output:?}");
+    assert!(output.stdout.contains("kong-2"), "{output:?}");
+    assert!(output.stdout.contains("CONFIG_NOT_OURS"), "{output:?}");
     assert_eq!(read_file(&cluster.nodes()[0]), SHOP_YAML);
 }
 

@@ -72,7 +72,7 @@ fn a_config_stays_managed_without_its_tag() {
 
     assert_eq!(only_config(&cluster, "key-auth")["state"], "in sync");
     assert_key_auth_is_untagged(&cluster);
-    let plan = kctl_ok(&cluster, "config set key-auth --dry-run").out;
+    let plan = kctl_ok(&cluster, "config set key-auth --dry-run").stdout;
     assert_contains(&plan, "no differences");
 
     // kctl can still delete it.
@@ -109,7 +109,7 @@ fn a_config_that_takes_a_planned_id_is_not_overwritten() {
 
     kctl_tests::until("the refusal", || {
         kctl_ok(&cluster, "config history")
-            .out
+            .stdout
             .contains("without 1")
             .then_some(())
     });
@@ -187,7 +187,7 @@ fn a_directory_holds_the_files_of_two_teams() {
     // Files with different tags cannot be pruned together. One team's prune spares the other's.
     let output = run_on_file(&cluster, "apply", &teams, &["-y", "--prune"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.out.contains("select_tags"), "{output:?}");
+    assert!(output.stdout.contains("select_tags"), "{output:?}");
     kctl_ok(&cluster, &format!("apply -y -f {}", teams.display()));
     kctl_ok(
         &cluster,

@@ -42,13 +42,15 @@ fn install_by_hand(cluster: &Cluster, node: &Value, sources: &Path, name: &str) 
         let output = Command::new(kong).args(&args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
-    until("the plugin of this node", || cluster.loaded(node, name));
+    until("the plugin of this node", || {
+        cluster.loaded_version(node, name)
+    });
     plugin_dir
 }
 
 /// Installs a plugin by hand on every node, and returns its directory on each.
 fn install_by_hand_everywhere(cluster: &Cluster, name: &str, version: &str) -> Vec<PathBuf> {
-    let sources = plugins::good(cluster.temp(), name, version);
+    let sources = plugins::working(cluster.temp(), name, version);
     cluster
         .nodes()
         .iter()
@@ -84,7 +86,7 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
     let before: Vec<_> = cluster
         .nodes()
         .iter()
-        .map(|n| (cluster.footprint(n), cluster.hups(n)))
+        .map(|n| (cluster.footprint(n), cluster.sighup_count(n)))
         .collect();
     cluster
         .kctl(&["node", "adopt", "kong-1", "handmade", "--yes"])
@@ -92,7 +94,7 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
     let after: Vec<_> = cluster
         .nodes()
         .iter()
-        .map(|n| (cluster.footprint(n), cluster.hups(n)))
+        .map(|n| (cluster.footprint(n), cluster.sighup_count(n)))
         .collect();
     assert_eq!(after, before);
 
@@ -111,7 +113,7 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
         .fails_with("NOTHING_TO_ADOPT");
 
     // From now on it is managed like any other plugin, but files that were installed by hand are never deleted.
-    let upgrade = plugins::good(cluster.temp(), "handmade", "2.0.0");
+    let upgrade = plugins::working(cluster.temp(), "handmade", "2.0.0");
     cluster
         .kctl(&[
             "plugin",
@@ -123,12 +125,12 @@ fn a_plugin_installed_by_hand_is_adopted_without_a_change() {
         ])
         .ok();
     assert_eq!(
-        cluster.loaded_on("handmade"),
+        cluster.loaded_versions("handmade"),
         vec![Some("2.0.0".to_owned()); 2]
     );
 
     cluster.remove("handmade").ok();
-    assert_eq!(cluster.loaded_on("handmade"), vec![None; 2]);
+    assert_eq!(cluster.loaded_versions("handmade"), vec![None; 2]);
     assert!(plugin_dirs.iter().all(|p| p.join("handler.lua").is_file()));
 }
 
@@ -159,7 +161,7 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
         .kctl(&["node", "adopt", &id, "--yes"])
         .fails_with("ADOPT_DIFFERS");
 
-    let upgrade = plugins::good(cluster.temp(), "handmade", "2.0.0");
+    let upgrade = plugins::working(cluster.temp(), "handmade", "2.0.0");
     let upgrade = upgrade.to_str().unwrap();
     cluster
         .kctl(&["plugin", "install", upgrade, "--all-nodes"])
@@ -168,10 +170,10 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
         .kctl(&["plugin", "install", upgrade, "--all-nodes", "--replace"])
         .ok();
     assert_eq!(
-        cluster.loaded_on("handmade"),
+        cluster.loaded_versions("handmade"),
         vec![Some("2.0.0".to_owned()); 2]
     );
     assert!(plugin_dirs.iter().all(|p| p.join("handler.lua").is_file()));
     cluster.remove("handmade").ok();
-    assert_eq!(cluster.loaded_on("handmade"), vec![None; 2]);
+    assert_eq!(cluster.loaded_versions("handmade"), vec![None; 2]);
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::process::{hold, signal};
-use kctl_tests::shapes::{kong, stop_kong, text};
+use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -15,7 +15,7 @@ fn install(cluster: &Cluster, names: &[&str], extra_args: &[&str]) -> KctlOutput
     let root = cluster.temp();
     let sources: Vec<_> = names
         .iter()
-        .map(|name| plugins::good(root, name, "1.0.0"))
+        .map(|name| plugins::working(root, name, "1.0.0"))
         .collect();
     let sources: Vec<_> = sources.iter().map(|path| path.to_str().unwrap()).collect();
     cluster.kctl(
@@ -33,7 +33,7 @@ fn reload_counts(cluster: &Cluster) -> Vec<usize> {
     cluster
         .nodes()
         .iter()
-        .map(|node| cluster.hups(node))
+        .map(|node| cluster.sighup_count(node))
         .collect()
 }
 
@@ -60,11 +60,14 @@ fn a_batch_reloads_each_node_once() {
     for name in ["alpha", "beta"] {
         assert!(
             output
-                .out
+                .stdout
                 .contains(&format!("✔ {name} 1.0.0 is loaded on 3/3 nodes")),
             "{output:?}"
         );
-        assert_eq!(cluster.loaded_on(name), vec![Some("1.0.0".to_owned()); 3]);
+        assert_eq!(
+            cluster.loaded_versions(name),
+            vec![Some("1.0.0".to_owned()); 3]
+        );
     }
     assert_each_node_reloaded_once(&cluster, &before);
 
@@ -82,7 +85,7 @@ fn a_batch_reloads_each_node_once() {
     let output = install(&cluster, &["alpha", "beta"], &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("alpha is already installed"),
+        output.stdout.contains("alpha is already installed"),
         "{output:?}"
     );
 
@@ -91,11 +94,11 @@ fn a_batch_reloads_each_node_once() {
     assert_eq!(output.code, 0, "{output:?}");
     for name in ["alpha", "beta"] {
         assert!(
-            output.out.contains(&format!("✔ removed {name}")),
+            output.stdout.contains(&format!("✔ removed {name}")),
             "{output:?}"
         );
         for node in &cluster.nodes() {
-            assert!(cluster.files(node, name).is_empty());
+            assert!(cluster.plugin_files(node, name).is_empty());
         }
     }
     assert_each_node_reloaded_once(&cluster, &before);
@@ -110,9 +113,9 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         .iter()
         .map(|n| n["agent_pid"].clone())
         .collect();
-    agents.iter().for_each(hold);
+    agents.iter().for_each(freeze);
     let root = cluster.temp();
-    let alpha = plugins::good(root, "alpha", "1.0.0");
+    let alpha = plugins::working(root, "alpha", "1.0.0");
     let output = cluster.kctl(&[
         "plugin",
         "install",
@@ -121,17 +124,19 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "--detach",
     ]);
     assert_eq!(output.code, 0, "{output:?}");
-    let first_id = output.out.trim().to_owned();
+    let first_id = output.stdout.trim().to_owned();
 
     // The running operation locks alpha, which rejects a batch that contains it.
     let output = install(&cluster, &["beta", "alpha"], &["--detach"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("PLUGIN_BUSY"), "{output:?}");
+    assert!(output.stderr.contains("PLUGIN_BUSY"), "{output:?}");
     assert!(
-        output.err.contains(&format!("alpha: operation {first_id}")),
+        output
+            .stderr
+            .contains(&format!("alpha: operation {first_id}")),
         "{output:?}"
     );
-    assert!(!output.err.contains("beta: "), "{output:?}");
+    assert!(!output.stderr.contains("beta: "), "{output:?}");
     assert_eq!(
         operations(&cluster).len(),
         1,
@@ -140,11 +145,11 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
 
     let output = install(&cluster, &["beta", "gamma"], &["--name", "beta"]);
     assert_eq!(output.code, exit_code::USAGE, "{output:?}");
-    assert!(output.err.contains("SEVERAL_PLUGINS"), "{output:?}");
+    assert!(output.stderr.contains("SEVERAL_PLUGINS"), "{output:?}");
     for agent in &agents {
         signal(agent, "CONT");
     }
-    assert_eq!(cluster.wait_ended(&first_id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&first_id)["phase"], "Succeeded");
 
     // A repeated request returns the operations of the first one.
     let request_id = ["--request-id", "0192f000-0000-7000-8000-000000000001"];
@@ -154,7 +159,7 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
     assert_eq!(operations(&cluster).len(), operation_count);
     let output = install(&cluster, &["beta", "delta"], &request_id);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("REQUEST_ID_REUSED"), "{output:?}");
+    assert!(output.stderr.contains("REQUEST_ID_REUSED"), "{output:?}");
 
     // An unknown plugin rejects a batch of removals.
     let output = cluster.kctl(&[
@@ -166,8 +171,11 @@ fn one_rejected_plugin_rejects_the_whole_batch() {
         "--yes",
     ]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
-    assert!(output.err.contains("nowhere: "), "{output:?}");
-    assert_eq!(cluster.loaded_on("beta"), vec![Some("1.0.0".to_owned()); 2]);
+    assert!(output.stderr.contains("nowhere: "), "{output:?}");
+    assert_eq!(
+        cluster.loaded_versions("beta"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
 }
 
 #[test]
@@ -184,7 +192,7 @@ fn interventions_apply_to_the_whole_batch() {
     ];
     let output = install(&cluster, &["alpha", "beta"], &waves);
     let response: Value =
-        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+        serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
     let batch = response["batch"].as_str().unwrap();
     let batch_operations = || {
         cluster.json(&["operation", "status", batch])["operations"]
@@ -211,25 +219,31 @@ fn interventions_apply_to_the_whole_batch() {
     for _again in 0..2 {
         let output = cluster.kctl(&[&["operation", "promote", batch][..], &request_id].concat());
         assert_eq!(output.code, 0, "{output:?}");
-        assert!(output.out.matches("Succeeded").count() >= 2, "{output:?}");
+        assert!(
+            output.stdout.matches("Succeeded").count() >= 2,
+            "{output:?}"
+        );
     }
 
     for name in ["alpha", "beta"] {
-        assert_eq!(cluster.loaded_on(name), vec![Some("1.0.0".to_owned()); 2]);
+        assert_eq!(
+            cluster.loaded_versions(name),
+            vec![Some("1.0.0".to_owned()); 2]
+        );
         let output = cluster.kctl(&["operation", "logs", batch]);
         assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            output.out.contains(&format!("{name} enable wave 2")),
+            output.stdout.contains(&format!("{name} enable wave 2")),
             "{output:?}"
         );
     }
 
     let output = cluster.kctl(&["operation", "abort", batch]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("OPERATION_ENDED"), "{output:?}");
+    assert!(output.stderr.contains("OPERATION_ENDED"), "{output:?}");
     let output = cluster.kctl(&["operation", "status", "nowhere"]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
-    assert!(output.err.contains("OPERATION_NOT_FOUND"), "{output:?}");
+    assert!(output.stderr.contains("OPERATION_NOT_FOUND"), "{output:?}");
 }
 
 #[test]
@@ -246,25 +260,28 @@ fn a_failed_install_rolls_the_whole_batch_back() {
 
     // The install fails in the third wave. By then, the first two waves have both of the other plugins.
     let sources = [
-        plugins::good(root, "alpha", "2.0.0"),
-        plugins::good(root, "beta", "1.0.0"),
-        plugins::poisonable(root, "moody", "1.0.0"),
+        plugins::working(root, "alpha", "2.0.0"),
+        plugins::working(root, "beta", "1.0.0"),
+        plugins::broken_on_poisoned_node(root, "moody", "1.0.0"),
     ];
     let sources: Vec<_> = sources.iter().map(|path| path.to_str().unwrap()).collect();
     let rollout = ["--all-nodes", "--waves", "1,2,100%", "--bake", "0s"];
     let output = cluster.kctl(&[&["plugin", "install"], &sources[..], &rollout[..]].concat());
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains("this node is poisoned"), "{output:?}");
-    assert!(output.err.contains("BATCH_WENT_BACK"), "{output:?}");
+    assert!(
+        output.stderr.contains("this node is poisoned"),
+        "{output:?}"
+    );
+    assert!(output.stderr.contains("BATCH_WENT_BACK"), "{output:?}");
     assert_eq!(
-        cluster.loaded_on("alpha"),
+        cluster.loaded_versions("alpha"),
         vec![Some("1.0.0".to_owned()); 4]
     );
 
     for name in ["beta", "moody"] {
-        assert_eq!(cluster.loaded_on(name), vec![None; 4]);
+        assert_eq!(cluster.loaded_versions(name), vec![None; 4]);
         for node in &nodes {
-            assert!(cluster.files(node, name).is_empty());
+            assert!(cluster.plugin_files(node, name).is_empty());
         }
     }
 
@@ -309,7 +326,7 @@ fn install_both(cluster: &Cluster, version: &str, extra_args: &[&str]) -> KctlOu
 fn assert_both_run(cluster: &Cluster, version: &str) {
     for name in ["seal", "stamp"] {
         assert_eq!(
-            cluster.loaded_on(name),
+            cluster.loaded_versions(name),
             vec![Some(version.to_owned()); cluster.nodes().len()]
         );
     }
@@ -330,7 +347,7 @@ fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
 
     // One plugin fails on the second node. The first node reloads twice: forward, and back.
     std::fs::write(
-        format!("{}/stamp-3.0.0", text(&cluster.nodes()[1], "prefix")),
+        format!("{}/stamp-3.0.0", str_field(&cluster.nodes()[1], "prefix")),
         "",
     )
     .unwrap();
@@ -350,7 +367,7 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
     let nodes = cluster.nodes();
 
     // The upgrade misses one node whose agent is frozen, and one whose Kong is down.
-    hold(&nodes[1]["agent_pid"]);
+    freeze(&nodes[1]["agent_pid"]);
     stop_kong(&nodes[2]);
 
     let response: Value =
@@ -360,7 +377,7 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
         .kctl(&[
             "operation",
             "excuse",
-            text(&response, "batch"),
+            str_field(&response, "batch"),
             "--node",
             "kong-2",
             "-m",
@@ -375,19 +392,19 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
     });
 
     signal(&nodes[1]["agent_pid"], "CONT");
-    kong(
+    run_kong(
         &nodes[2],
         &[
             "start",
             "-c",
-            text(&nodes[2], "conf"),
+            str_field(&nodes[2], "conf"),
             "-p",
-            text(&nodes[2], "prefix"),
+            str_field(&nodes[2], "prefix"),
         ],
     );
     until("all nodes to catch up", || {
         let loaded = ["seal", "stamp"]
-            .map(|name| cluster.loaded_on(name))
+            .map(|name| cluster.loaded_versions(name))
             .concat();
         let is_new = loaded
             .iter()
@@ -407,7 +424,7 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
     for node in cluster.nodes() {
         let log = cluster
             .dir
-            .join(format!("log/agent-{}.log", text(&node, "id")));
+            .join(format!("log/agent-{}.log", str_field(&node, "id")));
         let log = std::fs::read_to_string(log).unwrap();
         assert_eq!(log.matches("trying a scratch Kong").count(), 1, "{log}");
     }
@@ -416,7 +433,7 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
     let root = cluster.temp();
     let before = reload_counts(&cluster);
     let sources = [
-        plugins::good(root, "alpha", "2.0.0"),
+        plugins::working(root, "alpha", "2.0.0"),
         plugins::broken_init_worker(root, "beta", "2.0.0"),
     ];
     let sources = sources.each_ref().map(|path| path.to_str().unwrap());
@@ -435,7 +452,7 @@ fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
         .concat(),
     );
     let response: Value =
-        serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+        serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
     let codes = [0, 1].map(|n| &response["operations"][n]["error"]["code"]);
     assert_eq!(
         codes,

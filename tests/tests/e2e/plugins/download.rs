@@ -74,12 +74,12 @@ fn answer_request(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
 #[test]
 fn a_plugin_can_be_given_as_a_url() {
     let temp = tempfile::tempdir().unwrap();
-    let sources = plugins::good(temp.path(), "probe", "2.1.0");
+    let sources = plugins::working(temp.path(), "probe", "2.1.0");
     let packed = kctl(
         temp.path(),
         &["plugin", "pack", sources.to_str().unwrap(), "-o", "name"],
     );
-    let rock = std::fs::read(temp.path().join(packed.out.trim())).unwrap();
+    let rock = std::fs::read(temp.path().join(packed.stdout.trim())).unwrap();
     let digest = Digest::of(&rock).to_string();
     let server = start_server(rock);
     let lint = |path: &str, extra_args: &[&str]| {
@@ -93,7 +93,7 @@ fn a_plugin_can_be_given_as_a_url() {
     for path in ["/probe-2.1.0-1.all.rock", "/latest"] {
         let output = lint(path, &["--sha256", &digest]);
         assert_eq!(output.code, 0, "{path}: {output:?}");
-        assert!(output.out.contains("probe 2.1.0"), "{path}: {output:?}");
+        assert!(output.stdout.contains("probe 2.1.0"), "{path}: {output:?}");
     }
 
     for (path, extra_args, code) in [
@@ -108,8 +108,8 @@ fn a_plugin_can_be_given_as_a_url() {
     ] {
         let output = lint(path, extra_args);
         assert_ne!(output.code, 0, "{path}: {output:?}");
-        assert!(output.err.contains(code), "{path}: {output:?}");
-        assert!(output.out.is_empty(), "{path}: {output:?}");
+        assert!(output.stderr.contains(code), "{path}: {output:?}");
+        assert!(output.stdout.is_empty(), "{path}: {output:?}");
     }
 
     // `--sha256` applies to files too.
@@ -118,12 +118,12 @@ fn a_plugin_can_be_given_as_a_url() {
         &[
             "plugin",
             "lint",
-            packed.out.trim(),
+            packed.stdout.trim(),
             "--sha256",
             &Digest::of(b"other").to_string(),
         ],
     );
-    assert!(output.err.contains("SHA256_MISMATCH"), "{output:?}");
+    assert!(output.stderr.contains("SHA256_MISMATCH"), "{output:?}");
 }
 
 #[test]
@@ -192,8 +192,14 @@ fn proxy_variables_follow_the_rules_of_curl() {
             .output()
             .unwrap()
             .into();
-        assert!(output.err.contains(expected), "{variables:?}: {output:?}");
-        assert!(!output.err.contains("secret"), "{variables:?}: {output:?}");
+        assert!(
+            output.stderr.contains(expected),
+            "{variables:?}: {output:?}"
+        );
+        assert!(
+            !output.stderr.contains("secret"),
+            "{variables:?}: {output:?}"
+        );
     }
 }
 
@@ -206,12 +212,12 @@ fn an_install_finds_the_signature_that_was_made_for_its_url() {
         &[
             "plugin",
             "pack",
-            plugins::good(dir, "probe", "2.1.0").to_str().unwrap(),
+            plugins::working(dir, "probe", "2.1.0").to_str().unwrap(),
             "-o",
             "name",
         ],
     );
-    let url = start_server(std::fs::read(dir.join(output.out.trim())).unwrap()) + "/latest";
+    let url = start_server(std::fs::read(dir.join(output.stdout.trim())).unwrap()) + "/latest";
     kctl(dir, &["plugin", "keygen", "--file", "ours"]).ok();
     cluster
         .kctl(&[
@@ -237,7 +243,7 @@ fn an_install_finds_the_signature_that_was_made_for_its_url() {
 fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
     let cluster = Cluster::start(1, 1);
     let dir = cluster.temp();
-    let source = plugins::good(dir, "probe", "2.1.0");
+    let source = plugins::working(dir, "probe", "2.1.0");
     kctl(
         dir,
         &[
@@ -251,7 +257,7 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
     .ok();
     let url = start_server(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
     let apply = |version: &str| {
-        let local = plugins::good(dir, "local", version);
+        let local = plugins::working(dir, "local", version);
         let file = dir.join("kong.yaml");
         let plugin_list = format!(
             "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
@@ -272,13 +278,13 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
         .ok();
     };
     let node = &cluster.nodes()[0];
-    let reloads = cluster.hups(node);
+    let reloads = cluster.sighup_count(node);
 
     apply("1.1.0");
-    assert_eq!(cluster.loaded_on("probe"), [Some("2.1.0".into())]);
-    assert_eq!(cluster.loaded_on("local"), [Some("1.1.0".into())]);
-    assert_eq!(cluster.hups(node), reloads + 1);
+    assert_eq!(cluster.loaded_versions("probe"), [Some("2.1.0".into())]);
+    assert_eq!(cluster.loaded_versions("local"), [Some("1.1.0".into())]);
+    assert_eq!(cluster.sighup_count(node), reloads + 1);
 
     apply("1.0.0");
-    assert_eq!(cluster.loaded_on("local"), [Some("1.0.0".into())]);
+    assert_eq!(cluster.loaded_versions("local"), [Some("1.0.0".into())]);
 }

@@ -15,8 +15,10 @@ use std::path::{Path, PathBuf};
 
 use kctl_node_agent::directory_lock::LOCK_FILE;
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::go::{self, Mode, NAME, guard_route, processes, until_guarded, wrong_answers};
-use kctl_tests::shapes::text;
+use kctl_tests::go::{
+    self, Mode, NAME, guard_route, processes, wait_until_guarded, wrong_statuses_during,
+};
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -45,7 +47,7 @@ fn start_guarded_cluster(nodes: usize, version: &str) -> Option<(Cluster, Vec<Va
     install(&cluster, "1.0.0", Mode::Good).ok();
     let nodes = cluster.nodes();
     guard_route(&nodes[0], NAME);
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
     Some((cluster, nodes))
 }
 
@@ -54,11 +56,11 @@ fn install(cluster: &Cluster, version: &str, mode: Mode) -> KctlOutput {
 }
 
 fn lua_dir(node: &Value) -> &Path {
-    Path::new(text(node, "lua_dir"))
+    Path::new(str_field(node, "lua_dir"))
 }
 
 fn conf(node: &Value) -> String {
-    fs::read_to_string(text(node, "conf")).unwrap()
+    fs::read_to_string(str_field(node, "conf")).unwrap()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -101,7 +103,8 @@ fn assert_nothing_runs(dir: &Path) {
 
 #[track_caller]
 fn assert_no_trace(node: &Value, original_conf: &str) {
-    let kong_env = fs::read_to_string(Path::new(text(node, "prefix")).join(".kong_env")).unwrap();
+    let kong_env =
+        fs::read_to_string(Path::new(str_field(node, "prefix")).join(".kong_env")).unwrap();
     assert!(!kong_env.contains("my_auth"), "{kong_env}");
     assert!(!kong_env.contains(NAME), "{kong_env}");
     assert_eq!(conf(node), original_conf);
@@ -120,23 +123,27 @@ fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
     let nodes = cluster.nodes();
     let original_confs: Vec<String> = nodes.iter().map(conf).collect();
     let is_kong_3_4 =
-        cluster.json(&["node", "get", text(&nodes[0], "id")])["kong_version"] == "3.4.2";
+        cluster.json(&["node", "get", str_field(&nodes[0], "id")])["kong_version"] == "3.4.2";
 
     // kctl warns that Kong 3.4 lets requests through while a server is down.
     let output = install(&cluster, "1.0.0", Mode::Good);
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(
-        output.err.contains("lets requests through"),
+        output.stderr.contains("lets requests through"),
         is_kong_3_4,
         "{output:?}"
     );
     guard_route(&nodes[0], NAME);
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
 
-    let assert_runs =
-        |version: &str| assert_eq!(cluster.loaded_on(NAME), vec![Some(version.to_owned()); 2]);
+    let assert_runs = |version: &str| {
+        assert_eq!(
+            cluster.loaded_versions(NAME),
+            vec![Some(version.to_owned()); 2]
+        )
+    };
     // Clients notice no upgrade, no undo, no reload for another plugin, and no run of the doctor.
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         install(&cluster, "1.1.0", Mode::Good).ok();
         assert_runs("1.1.0");
         cluster
@@ -145,12 +152,12 @@ fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
         assert_runs("1.0.0");
 
         cluster
-            .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
+            .install(&plugins::working(cluster.temp(), "hello", "1.0.0"))
             .ok();
         cluster.remove("hello").ok();
 
-        let conf = text(&nodes[0], "conf");
-        let kong = text(&nodes[0], "kong");
+        let conf = str_field(&nodes[0], "conf");
+        let kong = str_field(&nodes[0], "kong");
         cluster
             .kctl(&["doctor", "--local", "--conf", conf, "--kong", kong])
             .ok();

@@ -42,7 +42,7 @@ fn a_computed_or_unchanged_handler_version_does_not_fail_an_install() {
             assert_eq!(output.code, 0, "{name} {version}: {output:?}");
             assert_eq!(cluster.json(&["plugin", "get", name])["version"], version);
             assert_eq!(
-                cluster.loaded_on(name),
+                cluster.loaded_versions(name),
                 vec![Some(reported_version.to_owned()); 2]
             );
         }
@@ -83,7 +83,7 @@ fn files_that_are_replaced_in_place_are_loaded() {
     };
 
     install("1.0.1");
-    let reloads_before = cluster.hups(&node);
+    let reloads_before = cluster.sighup_count(&node);
     install("1.0.2");
-    assert!(cluster.hups(&node) > reloads_before);
+    assert!(cluster.sighup_count(&node) > reloads_before);
 }

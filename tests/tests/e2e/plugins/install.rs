@@ -59,21 +59,28 @@ fn directories_rocks_and_archives_can_be_installed() {
     let cluster = Cluster::start(3, 5);
     let root = cluster.temp();
     let rock = root.join("kong-plugin-by-rock-1.1.0-1.all.rock");
-    write_archive(&plugins::good(root, "by-rock", "1.1.0"), "by-rock", &rock);
+    write_archive(
+        &plugins::working(root, "by-rock", "1.1.0"),
+        "by-rock",
+        &rock,
+    );
     let tgz = root.join("by-archive.tar.gz");
     write_archive(
-        &plugins::good(root, "by-archive", "1.2.0"),
+        &plugins::working(root, "by-archive", "1.2.0"),
         "by-archive",
         &tgz,
     );
 
     for (path, name, version) in [
-        (plugins::good(root, "by_Dir", "1.0.0"), "by_Dir", "1.0.0"),
+        (plugins::working(root, "by_Dir", "1.0.0"), "by_Dir", "1.0.0"),
         (rock, "by-rock", "1.1.0"),
         (tgz, "by-archive", "1.2.0"),
     ] {
         cluster.install(&path).ok();
-        assert_eq!(cluster.loaded_on(name), vec![Some(version.to_owned()); 5]);
+        assert_eq!(
+            cluster.loaded_versions(name),
+            vec![Some(version.to_owned()); 5]
+        );
     }
 
     // `kctl status` agrees with what each Kong reports.
@@ -96,17 +103,17 @@ fn directories_rocks_and_archives_can_be_installed() {
             assert_eq!(plugin["stage"], "Enabled");
             assert_eq!(
                 plugin["version"].as_str().map(str::to_owned),
-                cluster.loaded(&node, name)
+                cluster.loaded_version(&node, name)
             );
         }
     }
 
     // Another version of an installed plugin is an upgrade.
     cluster
-        .install(&plugins::good(root, "by_Dir", "1.3.0"))
+        .install(&plugins::working(root, "by_Dir", "1.3.0"))
         .ok();
     assert_eq!(
-        cluster.loaded_on("by_Dir"),
+        cluster.loaded_versions("by_Dir"),
         vec![Some("1.3.0".to_owned()); 5]
     );
     assert_eq!(cluster.newest_operation()["kind"], "upgrade");
@@ -119,7 +126,7 @@ fn directories_rocks_and_archives_can_be_installed() {
     .unwrap();
     let output = cluster.install(&root.join("by_Dir-1.3.0"));
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("VERSION_CONFLICT"), "{output:?}");
+    assert!(output.stderr.contains("VERSION_CONFLICT"), "{output:?}");
 }
 
 #[test]
@@ -129,7 +136,7 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
     // As a first install.
     let before = footprints(&cluster);
     for broken in BROKEN {
-        let output = cluster.install_unjudged(&broken.write(root, "fresh"));
+        let output = cluster.install_without_lint(&broken.write(root, "fresh"));
         assert_eq!(
             output.code,
             exit_code::OPERATION_FAILED,
@@ -137,7 +144,7 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
             broken.kind
         );
         assert!(
-            format!("{}{}", output.out, output.err).contains(broken.words),
+            format!("{}{}", output.stdout, output.stderr).contains(broken.expected_error),
             "{}: {output:?}",
             broken.kind
         );
@@ -145,19 +152,21 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(&cluster.footprint(node), before, "{}", broken.kind);
             assert!(
-                cluster.files(node, "fresh").is_empty(),
+                cluster.plugin_files(node, "fresh").is_empty(),
                 "{}: {:?}",
                 broken.kind,
-                cluster.files(node, "fresh")
+                cluster.plugin_files(node, "fresh")
             );
         }
     }
 
     // As an upgrade of a working release.
-    cluster.install(&plugins::good(root, "old", "1.0.0")).ok();
+    cluster
+        .install(&plugins::working(root, "old", "1.0.0"))
+        .ok();
     let before = footprints(&cluster);
     for broken in BROKEN {
-        let output = cluster.install_unjudged(&broken.write(root, "old"));
+        let output = cluster.install_without_lint(&broken.write(root, "old"));
         assert_eq!(
             output.code,
             exit_code::OPERATION_FAILED,
@@ -166,7 +175,12 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
         );
         for (node, before) in cluster.nodes().iter().zip(&before) {
             assert_eq!(&cluster.footprint(node), before, "{}", broken.kind);
-            assert_eq!(cluster.files(node, "old").len(), 2, "{}", broken.kind);
+            assert_eq!(
+                cluster.plugin_files(node, "old").len(),
+                2,
+                "{}",
+                broken.kind
+            );
         }
     }
 }
@@ -175,16 +189,21 @@ fn a_plugin_that_kong_cannot_load_changes_nothing() {
 fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp();
-    cluster.install(&plugins::good(root, "late", "1.0.0")).ok();
+    cluster
+        .install(&plugins::working(root, "late", "1.0.0"))
+        .ok();
     let output = cluster.install(&plugins::broken_init_worker(root, "late", "2.0.0"));
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        format!("{}{}", output.out, output.err).contains("init_worker went wrong"),
+        format!("{}{}", output.stdout, output.stderr).contains("init_worker went wrong"),
         "{output:?}"
     );
 
     for node in cluster.nodes() {
-        assert_eq!(cluster.loaded(&node, "late").as_deref(), Some("1.0.0"));
+        assert_eq!(
+            cluster.loaded_version(&node, "late").as_deref(),
+            Some("1.0.0")
+        );
         let ready = format!("{}/status/ready", node["status"].as_str().unwrap());
         until("the node to be ready again", || {
             (get(&ready).ok()?.0 == 200).then_some(())
@@ -198,8 +217,12 @@ fn an_install_survives_every_kill() {
     let root = cluster.temp();
     for (round, victim) in ["leader", "agent", "all members"].iter().enumerate() {
         let name = format!("tough{round}");
-        let path = plugins::good(root, &name, "1.0.0");
-        let before: Vec<_> = cluster.nodes().iter().map(|n| cluster.hups(n)).collect();
+        let path = plugins::working(root, &name, "1.0.0");
+        let before: Vec<_> = cluster
+            .nodes()
+            .iter()
+            .map(|n| cluster.sighup_count(n))
+            .collect();
         let output = cluster.kctl(&[
             "plugin",
             "install",
@@ -209,23 +232,23 @@ fn an_install_survives_every_kill() {
         ]);
         assert_eq!(output.code, 0, "{output:?}");
 
-        let id = output.out.trim().to_owned();
+        let id = output.stdout.trim().to_owned();
         match *victim {
             "leader" => kill(&cluster.leader()["pid"]),
             "agent" => kill(&cluster.nodes()[0]["agent_pid"]),
             _ => cluster.members().iter().for_each(|m| kill(&m["pid"])),
         }
-        let operation = cluster.wait_ended(&id);
+        let operation = cluster.wait_until_ended(&id);
         assert_eq!(operation["phase"], "Succeeded", "{victim}: {operation:#}");
         assert_eq!(
-            cluster.loaded_on(&name),
+            cluster.loaded_versions(&name),
             vec![Some("1.0.0".to_owned()); 3],
             "{victim}"
         );
 
         // The install needs one reload; a kill can cause a second one.
         for (node, before) in cluster.nodes().iter().zip(&before) {
-            let reloads = cluster.hups(node) - before;
+            let reloads = cluster.sighup_count(node) - before;
             assert!(
                 (1..=2).contains(&reloads),
                 "{victim}: {reloads} HUPs on {}",
@@ -240,7 +263,7 @@ fn an_installed_plugin_can_be_used_on_a_route() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "marker", "1.0.0"))
+        .install(&plugins::working(root, "marker", "1.0.0"))
         .ok();
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     let post = |path: &str, body| {
@@ -271,14 +294,14 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
         std::fs::create_dir(lua_dir.join(part)).unwrap();
     }
     let ballast = disk.fill(2 << 20);
-    let path = plugins::good(cluster.temp(), "probe", "1.0.0");
+    let path = plugins::working(cluster.temp(), "probe", "1.0.0");
     let before = footprints(&cluster);
 
     // With a short deadline the install fails, and leaves nothing behind.
     let install = ["plugin", "install", path.to_str().unwrap(), "--all-nodes"];
     let output = cluster.kctl(&[&install[..], &["--node-deadline", "3s"]].concat());
     assert_ne!(output.code, 0, "{output:?}");
-    let text = format!("{}{}", output.out, output.err);
+    let text = format!("{}{}", output.stdout, output.stderr);
     assert!(text.contains("kong-2"), "{text}");
     assert!(
         text.contains("bytes free, so nothing was changed; free some space"),
@@ -287,8 +310,8 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     assert_eq!(footprints(&cluster), before);
 
     for node in cluster.nodes() {
-        assert_eq!(cluster.hups(&node), 0);
-        assert!(cluster.files(&node, "probe").is_empty());
+        assert_eq!(cluster.sighup_count(&node), 0);
+        assert!(cluster.plugin_files(&node, "probe").is_empty());
     }
 
     // With a longer deadline the operation continues once there is room.
@@ -307,16 +330,16 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
 
     for node in &cluster.nodes() {
         assert_eq!(
-            cluster.hups(node),
+            cluster.sighup_count(node),
             0,
             "no node may enable the plugin before all have its files"
         );
     }
 
     std::fs::remove_file(ballast).unwrap();
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     assert_eq!(
-        cluster.loaded_on("probe"),
+        cluster.loaded_versions("probe"),
         vec![Some("1.0.0".to_owned()); 2]
     );
 }

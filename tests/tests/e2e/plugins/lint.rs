@@ -25,7 +25,7 @@ fn lint(path: &Path, extra_args: &[&str]) -> KctlOutput {
 }
 
 fn json(output: &KctlOutput) -> Value {
-    serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"))
+    serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"))
 }
 
 /// The rules of all findings in one plugin's report, in order.
@@ -45,10 +45,10 @@ fn write_plugin(root: &Path, name: &str, handler: &str) -> PathBuf {
 #[test]
 fn a_good_plugin_passes_and_every_broken_one_fails() {
     let temp = tempfile::tempdir().unwrap();
-    let good = lint(&plugins::good(temp.path(), "probe", "1.0.0"), &[]);
+    let good = lint(&plugins::working(temp.path(), "probe", "1.0.0"), &[]);
     assert_eq!(good.code, 0, "{good:?}");
     assert!(
-        good.out.starts_with("✔ lint  probe 1.0.0   0 errors"),
+        good.stdout.starts_with("✔ lint  probe 1.0.0   0 errors"),
         "{good:?}"
     );
 
@@ -75,9 +75,9 @@ fn a_good_plugin_passes_and_every_broken_one_fails() {
         assert!(!finding["help"].as_str().unwrap().is_empty());
         let output = lint(&broken, &[]);
         assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-        assert!(output.out.starts_with('✖'), "{output:?}");
-        assert!(output.out.contains(code), "{output:?}");
-        assert!(output.err.is_empty(), "{output:?}");
+        assert!(output.stdout.starts_with('✖'), "{output:?}");
+        assert!(output.stdout.contains(code), "{output:?}");
+        assert!(output.stderr.is_empty(), "{output:?}");
     }
 }
 
@@ -92,7 +92,7 @@ fn all_output_formats_report_the_same_findings() {
     let human = lint(&path, &[]);
     assert!(
         human
-            .out
+            .stdout
             .contains("kong/plugins/probe/handler.lua:3: '<eof>' expected near ')'"),
         "{human:?}"
     );
@@ -147,8 +147,8 @@ fn the_kong_version_and_the_policy_change_the_findings() {
     let path = write_plugin(temp.path(), "shell", shell);
     let output = lint(&path, &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("warning"), "{output:?}");
-    assert!(output.out.contains("RUNS_COMMANDS"), "{output:?}");
+    assert!(output.stdout.contains("warning"), "{output:?}");
+    assert!(output.stdout.contains("RUNS_COMMANDS"), "{output:?}");
     assert_eq!(
         lint(&path, &["--policy", "RUNS_COMMANDS=error"]).code,
         exit_code::ERROR
@@ -156,7 +156,7 @@ fn the_kong_version_and_the_policy_change_the_findings() {
 
     let output = lint(&path, &["--policy", "RUNS_COMMANDS=off"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(!output.out.contains("RUNS_COMMANDS"), "{output:?}");
+    assert!(!output.stdout.contains("RUNS_COMMANDS"), "{output:?}");
 }
 
 #[test]
@@ -185,8 +185,8 @@ fn all_plugins_of_a_repository_are_checked() {
     lint(&repo, &["--name", "one"]).ok();
     let output = kctl(&["plugin", "pack", repo.to_str().unwrap()]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("MULTIPLE_PLUGINS"), "{output:?}");
-    assert!(output.err.contains("\"one\", \"two\""), "{output:?}");
+    assert!(output.stderr.contains("MULTIPLE_PLUGINS"), "{output:?}");
+    assert!(output.stderr.contains("\"one\", \"two\""), "{output:?}");
     assert_eq!(
         kctl(&["plugin", "pack", repo.to_str().unwrap(), "--name", "two"]).code,
         exit_code::ERROR
@@ -220,7 +220,7 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
         let output = lint(&root, &["--kong", kong]);
         assert_eq!(output.code, code, "{kong}: {output:?}");
         assert_eq!(
-            output.out.contains("PLUGIN_BUNDLED"),
+            output.stdout.contains("PLUGIN_BUNDLED"),
             code == 1,
             "{kong}: {output:?}"
         );
@@ -246,7 +246,7 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
         temp.path().join("new").to_str().unwrap(),
     ]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("PLUGIN_BUNDLED"), "{output:?}");
+    assert!(output.stderr.contains("PLUGIN_BUNDLED"), "{output:?}");
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn rockspecs_run_without_side_effects() {
                 );
                 let output = kctl(&["plugin", "pack", root.to_str().unwrap()]);
                 assert_eq!(output.code, exit_code::ERROR, "{case}: {output:?}");
-                assert!(output.err.contains(code), "{case}: {output:?}");
+                assert!(output.stderr.contains(code), "{case}: {output:?}");
             }
         }
     }
@@ -471,9 +471,9 @@ fn an_install_with_lint_errors_changes_nothing() {
     let started = Instant::now();
     let output = cluster.install(&broken);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("SYNTAX_ERROR"), "{output:?}");
-    assert!(output.err.contains("handler.lua:"), "{output:?}");
-    assert!(output.err.contains("--no-lint"), "{output:?}");
+    assert!(output.stderr.contains("SYNTAX_ERROR"), "{output:?}");
+    assert!(output.stderr.contains("handler.lua:"), "{output:?}");
+    assert!(output.stderr.contains("--no-lint"), "{output:?}");
 
     eprintln!("rejected after {:?}", started.elapsed());
     assert_eq!(
@@ -485,9 +485,9 @@ fn an_install_with_lint_errors_changes_nothing() {
     );
 
     // Without the linter, the plugin reaches the node and fails there.
-    let unjudged = cluster.install_unjudged(&broken);
+    let unjudged = cluster.install_without_lint(&broken);
     assert_eq!(unjudged.code, exit_code::OPERATION_FAILED, "{unjudged:?}");
-    let good = plugins::good(root, "probe", "1.0.0");
+    let good = plugins::working(root, "probe", "1.0.0");
     let output = cluster.install(&good);
     assert_eq!(output.code, 0, "{output:?}");
 
@@ -500,7 +500,7 @@ fn an_install_with_lint_errors_changes_nothing() {
         &digest,
         "✔ lint       0 errors, 1 warning (PRIORITY 801",
     ] {
-        assert!(output.err.contains(line), "{line}: {output:?}");
+        assert!(output.stderr.contains(line), "{line}: {output:?}");
     }
 }
 
@@ -546,7 +546,7 @@ fn conflicting_modules_of_a_repository_are_reported() {
     .unwrap();
     assert!(
         !lint(&temp.path().join("repository"), &[])
-            .out
+            .stdout
             .contains("MODULE_CLASH")
     );
 }

@@ -33,7 +33,7 @@ fn path_str(path: &Path) -> &str {
 }
 
 fn all_output(output: &KctlOutput) -> String {
-    format!("{}{}", output.out, output.err)
+    format!("{}{}", output.stdout, output.stderr)
 }
 
 fn luarocks(tree: &Path, args: &[&str]) -> String {
@@ -84,7 +84,7 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
     let root = cluster.temp();
     let tree = root.join("tree");
     let by_hand = root.join("by-hand");
-    copy_dir(&plugins::good(root, "manual", "1.0.0"), &by_hand);
+    copy_dir(&plugins::working(root, "manual", "1.0.0"), &by_hand);
     let methods: [(&str, Vec<&str>); 4] = [
         ("native", vec![]),
         ("rocky", vec!["--method", "luarocks"]),
@@ -96,10 +96,10 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
     ];
 
     for (name, method) in &methods {
-        let output = install(&cluster, &plugins::good(root, name, "1.0.0"), method);
+        let output = install(&cluster, &plugins::working(root, name, "1.0.0"), method);
         assert_eq!(output.code, 0, "{name}: {output:?}");
         assert_eq!(
-            cluster.loaded_on(name),
+            cluster.loaded_versions(name),
             vec![Some("1.0.0".to_owned()); 2],
             "{name}"
         );
@@ -144,10 +144,10 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
 
     // An upgrade keeps the method.
     for name in ["rocky", "shared"] {
-        let output = cluster.install(&plugins::good(root, name, "1.1.0"));
+        let output = cluster.install(&plugins::working(root, name, "1.1.0"));
         assert_eq!(output.code, 0, "{name}: {output:?}");
         assert_eq!(
-            cluster.loaded_on(name),
+            cluster.loaded_versions(name),
             vec![Some("1.1.0".to_owned()); 2],
             "{name}"
         );
@@ -161,7 +161,7 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
     // A release can change its method; nothing is left of the former placement.
     install(
         &cluster,
-        &plugins::good(root, "rocky", "1.1.0"),
+        &plugins::working(root, "rocky", "1.1.0"),
         &["--method", "store"],
     )
     .ok();
@@ -175,18 +175,18 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
 
     let output = install(
         &cluster,
-        &plugins::good(root, "rocky", "1.1.0"),
+        &plugins::working(root, "rocky", "1.1.0"),
         &["--method", "store"],
     );
-    assert!(output.out.contains("nothing to do"), "{output:?}");
+    assert!(output.stdout.contains("nothing to do"), "{output:?}");
 
     // A removal deletes the files that kctl placed, and no others.
     for (name, _) in &methods {
         let output = cluster.remove(name);
         assert_eq!(output.code, 0, "{name}: {output:?}");
-        assert_eq!(cluster.loaded_on(name), vec![None; 2], "{name}");
+        assert_eq!(cluster.loaded_versions(name), vec![None; 2], "{name}");
         for node in &cluster.nodes() {
-            assert!(cluster.files(node, name).is_empty(), "{name}");
+            assert!(cluster.plugin_files(node, name).is_empty(), "{name}");
         }
     }
     assert_eq!(luarocks(&tree, &["list", "--porcelain"]), "");
@@ -214,7 +214,7 @@ fn all_methods_work_on_the_same_nodes_and_clean_up() {
 fn conflicting_files_and_invalid_methods_change_nothing() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
-    let plugin = plugins::good(root, "fresh", "1.0.0");
+    let plugin = plugins::working(root, "fresh", "1.0.0");
     let tree = root.join("tree");
 
     // The tree has files of this plugin that no rock owns, and `other` has a different release.
@@ -222,7 +222,7 @@ fn conflicting_files_and_invalid_methods_change_nothing() {
     fs::create_dir_all(&unowned_dir).unwrap();
     fs::write(unowned_dir.join("handler.lua"), "return {}").unwrap();
     let other = root.join("other");
-    copy_dir(&plugins::good(root, "fresh", "2.0.0"), &other);
+    copy_dir(&plugins::working(root, "fresh", "2.0.0"), &other);
     let node = cluster.nodes()[0].clone();
     let before = cluster.footprint(&node);
 
@@ -262,7 +262,10 @@ fn conflicting_files_and_invalid_methods_change_nothing() {
         assert_eq!(output.code, exit_status, "{method:?}: {output:?}");
         assert!(all_output(&output).contains(code), "{method:?}: {output:?}");
         assert_eq!(cluster.footprint(&node), before, "{method:?}");
-        assert!(cluster.files(&node, "fresh").is_empty(), "{method:?}");
+        assert!(
+            cluster.plugin_files(&node, "fresh").is_empty(),
+            "{method:?}"
+        );
     }
     assert_eq!(
         fs::read_to_string(unowned_dir.join("handler.lua")).unwrap(),
@@ -278,7 +281,7 @@ fn a_mounted_config_map_is_used_in_place() {
     let root = cluster.temp();
     let mount = root.join("mount/kong/plugins/mounted");
     let publish = |version: &str| {
-        let sources = plugins::good(root, "mounted", version);
+        let sources = plugins::working(root, "mounted", version);
         copy_dir(
             &sources.join("kong/plugins/mounted"),
             &mount.join(format!("..{version}")),
@@ -298,10 +301,16 @@ fn a_mounted_config_map_is_used_in_place() {
     // The sources can also be a mounted ConfigMap.
     for sources in [&first, &mount] {
         install(&cluster, sources, &method).ok();
-        assert_eq!(cluster.loaded_on("mounted"), vec![Some("1.0.0".to_owned())]);
+        assert_eq!(
+            cluster.loaded_versions("mounted"),
+            vec![Some("1.0.0".to_owned())]
+        );
     }
     install(&cluster, &publish("1.1.0"), &method).ok();
-    assert_eq!(cluster.loaded_on("mounted"), vec![Some("1.1.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("mounted"),
+        vec![Some("1.1.0".to_owned())]
+    );
 }
 
 #[test]
@@ -312,7 +321,7 @@ fn a_failed_upgrade_restores_the_former_release_in_a_shared_tree() {
     let handler = tree.join("share/lua/5.1/kong/plugins/late/handler.lua");
     install(
         &cluster,
-        &plugins::good(root, "late", "1.0.0"),
+        &plugins::working(root, "late", "1.0.0"),
         &["--tree", path_str(&tree)],
     )
     .ok();
@@ -324,7 +333,10 @@ fn a_failed_upgrade_restores_the_former_release_in_a_shared_tree() {
         "{output:?}"
     );
     assert_eq!(fs::read_to_string(&handler).unwrap(), before);
-    assert_eq!(cluster.loaded_on("late"), vec![Some("1.0.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("late"),
+        vec![Some("1.0.0".to_owned())]
+    );
 
     let rock_list = luarocks(&tree, &["list", "--porcelain"]);
     assert!(rock_list.contains("\t1.0.0-1"), "{rock_list}");
@@ -344,11 +356,11 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         assert_eq!(output.code, 0, "{output:?}");
         until("the moment for the kill", || should_kill().then_some(()));
         kill(&cluster.nodes()[0]["agent_pid"]);
-        let operation = cluster.wait_ended(output.out.trim());
+        let operation = cluster.wait_until_ended(output.stdout.trim());
         assert_eq!(operation["phase"], "Succeeded", "{args:?}: {operation:#}");
     };
     let claim = tree.join("lib/luarocks/kctl/tough.json");
-    let first = plugins::good(root, "tough", "1.0.0");
+    let first = plugins::working(root, "tough", "1.0.0");
 
     // Kill the agent right after it claimed the tree, before or while LuaRocks writes.
     run_and_kill_agent(
@@ -361,21 +373,29 @@ fn a_restarted_agent_finishes_an_interrupted_luarocks_run() {
         ],
         &|| claim.exists(),
     );
-    assert_eq!(cluster.loaded_on("tough"), vec![Some("1.0.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("tough"),
+        vec![Some("1.0.0".to_owned())]
+    );
 
-    let second = plugins::good(root, "tough", "2.0.0");
+    let second = plugins::working(root, "tough", "2.0.0");
     let is_claimed = |version: &str| fs::read_to_string(&claim).is_ok_and(|c| c.contains(version));
     run_and_kill_agent(&["plugin", "install", path_str(&second)], &|| {
         is_claimed("2.0.0")
     });
-    assert_eq!(cluster.loaded_on("tough"), vec![Some("2.0.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("tough"),
+        vec![Some("2.0.0".to_owned())]
+    );
     assert_contains(
         &fs::read_to_string(dir.join("handler.lua")).unwrap(),
         "2.0.0",
     );
 
     run_and_kill_agent(&["plugin", "remove", "tough"], &|| {
-        !cluster.directive(&cluster.nodes()[0]).contains("tough")
+        !cluster
+            .plugins_directive(&cluster.nodes()[0])
+            .contains("tough")
     });
     assert!(!dir.exists());
     assert!(!claim.exists());
@@ -411,11 +431,11 @@ fn files_stay_while_another_plugin_requires_them() {
 
     install(
         &cluster,
-        &plugins::good(root, "alpha", "1.0.0"),
+        &plugins::working(root, "alpha", "1.0.0"),
         &["--tree", path_str(&tree)],
     )
     .ok();
-    let beta = plugins::good(root, "beta", "1.0.0");
+    let beta = plugins::working(root, "beta", "1.0.0");
     let handler = beta.join("kong/plugins/beta/handler.lua");
     let source = fs::read_to_string(&handler).unwrap();
     fs::write(
@@ -435,7 +455,7 @@ fn files_stay_while_another_plugin_requires_them() {
     ]);
     assert_eq!(output.code, 0, "{output:?}");
 
-    let id = output.out.trim().to_owned();
+    let id = output.stdout.trim().to_owned();
     until("the removal to report why it waits", || {
         let operation = cluster.operation(&id);
         (operation["waiting_on"][0]["reason"] == "STILL_REQUIRED").then_some(())
@@ -445,7 +465,7 @@ fn files_stay_while_another_plugin_requires_them() {
             .exists()
     );
     cluster.remove("beta").ok();
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     assert!(!tree.join("share/lua/5.1/kong").exists());
 }
 
@@ -462,7 +482,7 @@ fn write_dependency(root: &Path, dir: &str, content: &str) -> PathBuf {
 
 /// A working plugin whose handler requires that module.
 fn write_dependent_plugin(root: &Path, name: &str, version: &str) -> PathBuf {
-    let plugin = plugins::good(root, name, version);
+    let plugin = plugins::working(root, name, version);
     let handler = plugin.join("kong/plugins").join(name).join("handler.lua");
     let source = fs::read_to_string(&handler).unwrap();
     fs::write(
@@ -500,7 +520,7 @@ fn dependencies_are_installed_and_removed_with_their_plugin() {
         );
         assert_eq!(output.code, 0, "{name}: {output:?}");
         assert_eq!(
-            cluster.loaded_on(name),
+            cluster.loaded_versions(name),
             vec![Some("1.0.0".to_owned())],
             "{name}"
         );

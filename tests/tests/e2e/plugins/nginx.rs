@@ -56,15 +56,15 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp();
     let before = confs(&cluster);
-    let needy = plugins::needs_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
+    let needy = plugins::with_shared_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
 
     // Without the flag kctl only names the setting. The install fails with Kong's error and leaves nothing behind.
     let output = install(&cluster, &needy, &[]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains(SETTING), "{output:?}");
-    assert!(output.err.contains("--set-nginx"), "{output:?}");
+    assert!(output.stderr.contains(SETTING), "{output:?}");
+    assert!(output.stderr.contains("--set-nginx"), "{output:?}");
     assert!(
-        format!("{}{}", output.out, output.err).contains("my_cache"),
+        format!("{}{}", output.stdout, output.stderr).contains("my_cache"),
         "{output:?}"
     );
     assert_eq!(confs(&cluster), before);
@@ -75,7 +75,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     fs::write(nodes[0]["conf"].as_str().unwrap(), &user_conf).unwrap();
     install(&cluster, &needy, &["--set-nginx"]).ok();
     assert_eq!(
-        cluster.loaded_on("needy"),
+        cluster.loaded_versions("needy"),
         vec![Some("1.0.0".to_owned()); 2]
     );
 
@@ -92,20 +92,21 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     let details = cluster.json(&["plugin", "get", "needy"]);
     assert_eq!(details["nginx"], json!([SETTING]));
     assert_eq!(details["set_nginx"], true);
-    let text = cluster.kctl(&["plugin", "get", "needy"]).out;
+    let text = cluster.kctl(&["plugin", "get", "needy"]).stdout;
     assert!(text.contains(SETTING), "{text}");
     assert!(text.contains("set by kctl"), "{text}");
 
     // Another plugin with the same need shares the line. A plugin with a conflicting need changes nothing.
-    let second_plugin = plugins::needs_dict(root, "also", "1.0.0", "my_cache", Some(DECLARATION));
+    let second_plugin =
+        plugins::with_shared_dict(root, "also", "1.0.0", "my_cache", Some(DECLARATION));
     install(&cluster, &second_plugin, &["--set-nginx"]).ok();
     let confs_before = confs(&cluster);
     let clash = DECLARATION.replace("10m", "20m");
-    let clash = plugins::needs_dict(root, "clash", "1.0.0", "my_cache", Some(&clash));
+    let clash = plugins::with_shared_dict(root, "clash", "1.0.0", "my_cache", Some(&clash));
     let output = install(&cluster, &clash, &["--set-nginx"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        format!("{}{}", output.out, output.err).contains("NGINX_CONFLICT"),
+        format!("{}{}", output.stdout, output.stderr).contains("NGINX_CONFLICT"),
         "{output:?}"
     );
     assert_eq!(confs(&cluster), confs_before);
@@ -123,10 +124,10 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
     });
 
     // An upgrade keeps the flag.
-    let newer = plugins::needs_dict(root, "needy", "1.1.0", "my_cache", Some(DECLARATION));
+    let newer = plugins::with_shared_dict(root, "needy", "1.1.0", "my_cache", Some(DECLARATION));
     install(&cluster, &newer, &[]).ok();
     assert_eq!(
-        cluster.loaded_on("needy"),
+        cluster.loaded_versions("needy"),
         vec![Some("1.1.0".to_owned()); 2]
     );
 
@@ -142,7 +143,7 @@ fn an_nginx_setting_is_set_only_on_request_and_removed_with_the_plugin() {
             .all(|c| !c.contains("nginx_http_etag"))
     );
     assert_eq!(
-        cluster.loaded_on("needy"),
+        cluster.loaded_versions("needy"),
         vec![Some("1.1.0".to_owned()); 2]
     );
 
@@ -165,15 +166,18 @@ fn nginx_settings_of_the_user_are_never_changed() {
     let path = node["conf"].as_str().unwrap().to_owned();
     let user_conf = format!("{}{SETTING}\n", conf(&node));
     fs::write(&path, &user_conf).unwrap();
-    let needy = plugins::needs_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
+    let needy = plugins::with_shared_dict(root, "needy", "1.0.0", "my_cache", Some(DECLARATION));
 
     // A dictionary that the user defined is enough, without the flag.
     install(&cluster, &needy, &[]).ok();
-    assert_eq!(cluster.loaded_on("needy"), vec![Some("1.0.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("needy"),
+        vec![Some("1.0.0".to_owned())]
+    );
     install(&cluster, &needy, &["--set-nginx"]).ok();
     assert_eq!(shared_dict_lines(&node), [SETTING]);
     let output = install(&cluster, &needy, &["--set-nginx"]);
-    assert!(output.out.contains("nothing to do"), "{output:?}");
+    assert!(output.stdout.contains("nothing to do"), "{output:?}");
     cluster.remove("needy").ok();
     assert_eq!(conf(&node), user_conf);
 
@@ -183,7 +187,7 @@ fn nginx_settings_of_the_user_are_never_changed() {
     let output = install(&cluster, &needy, &["--set-nginx"]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        format!("{}{}", output.out, output.err).contains("NGINX_CONFLICT"),
+        format!("{}{}", output.stdout, output.stderr).contains("NGINX_CONFLICT"),
         "{output:?}"
     );
     assert_eq!(conf(&node), conflicting_conf);
@@ -203,14 +207,14 @@ fn conflicting_modules_are_found_before_the_upload() {
     let lint = |extra_args: &[&str]| {
         cluster.kctl(&[&["plugin", "lint", second.to_str().unwrap()], extra_args].concat())
     };
-    assert!(!lint(&[]).out.contains("MODULE_CLASH"));
+    assert!(!lint(&[]).stdout.contains("MODULE_CLASH"));
 
     let output = lint(&["--against-cluster"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("MODULE_CLASH"), "{output:?}");
-    assert!(output.out.contains("first 1.0.0"), "{output:?}");
+    assert!(output.stdout.contains("MODULE_CLASH"), "{output:?}");
+    assert!(output.stdout.contains("first 1.0.0"), "{output:?}");
     let output = install(&cluster, &second, &[]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("MODULE_CONFLICT"), "{output:?}");
-    assert!(!output.err.contains("uploaded"), "{output:?}");
+    assert!(output.stderr.contains("MODULE_CONFLICT"), "{output:?}");
+    assert!(!output.stderr.contains("uploaded"), "{output:?}");
 }

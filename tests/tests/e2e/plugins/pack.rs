@@ -23,7 +23,7 @@ fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
 fn pack(dir: &Path, args: &[&str]) -> PathBuf {
     let output = kctl(dir, &[&["plugin", "pack"], args, &["-o", "name"]].concat());
     assert_eq!(output.code, 0, "{output:?}");
-    dir.join(output.out.trim())
+    dir.join(output.stdout.trim())
 }
 
 /// Packs a plugin and returns kctl's report.
@@ -34,7 +34,7 @@ fn pack_json(dir: &Path, args: &[&str]) -> serde_json::Value {
 
 /// A plugin with more than the two required files, one of them not Lua.
 fn write_sources(dir: &Path) -> PathBuf {
-    let root = plugins::good(dir, "packed_Up", "1.2.3");
+    let root = plugins::working(dir, "packed_Up", "1.2.3");
     let lua = root.join("kong/plugins/packed_Up");
     std::fs::create_dir_all(lua.join("lib")).unwrap();
     std::fs::write(lua.join("lib/init.lua"), "return { \"lib\" }\n").unwrap();
@@ -100,7 +100,7 @@ fn a_missing_source_or_destination_directory_fails_the_packing() {
 
     let output = kctl(temp.path(), &["plugin", "pack", "./absent"]);
     assert_eq!(output.code, exit_code::ERROR);
-    assert!(output.err.contains("SOURCE_UNREADABLE"), "{output:?}");
+    assert!(output.stderr.contains("SOURCE_UNREADABLE"), "{output:?}");
     let output = kctl(
         temp.path(),
         &[
@@ -112,7 +112,7 @@ fn a_missing_source_or_destination_directory_fails_the_packing() {
         ],
     );
     assert_eq!(output.code, exit_code::ERROR);
-    assert!(output.err.contains("PACK_FAILED"), "{output:?}");
+    assert!(output.stderr.contains("PACK_FAILED"), "{output:?}");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn dependencies_are_packed_with_the_plugin() {
             },
             "{args:?}: {output:?}"
         );
-        assert!(output.err.contains(code), "{code}: {output:?}");
+        assert!(output.stderr.contains(code), "{code}: {output:?}");
         assert!(!temp.path().join("no.rock").exists());
     };
     assert_rejected(&[source, source], "NOT_A_DEPENDENCY");
@@ -338,13 +338,16 @@ fn a_generated_plugin_can_be_installed() {
     let cluster = Cluster::start(1, 1);
     kctl(cluster.temp(), &["plugin", "new", "fresh-start"]).ok();
     cluster.install(&cluster.temp().join("fresh-start")).ok();
-    assert_eq!(cluster.loaded_on("fresh-start"), [Some("0.1.0".to_owned())]);
+    assert_eq!(
+        cluster.loaded_versions("fresh-start"),
+        [Some("0.1.0".to_owned())]
+    );
     let output = kctl(cluster.temp(), &["plugin", "new", "fresh-start"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("DIRECTORY_NOT_EMPTY"), "{output:?}");
+    assert!(output.stderr.contains("DIRECTORY_NOT_EMPTY"), "{output:?}");
     let output = kctl(cluster.temp(), &["plugin", "new", "key-auth"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("PLUGIN_BUNDLED"), "{output:?}");
+    assert!(output.stderr.contains("PLUGIN_BUNDLED"), "{output:?}");
 }
 
 /// A repository with a rockspec of the build type `kind`. The plugin's handler only exists after the build.
@@ -391,8 +394,8 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
         let out = format!("{kind}.rock");
         let output = kctl(temp.path(), &["plugin", "pack", text]);
         assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-        assert!(output.err.contains("ROCKSPEC_BUILD_TYPE"), "{output:?}");
-        assert!(output.err.contains("--allow-build"), "{output:?}");
+        assert!(output.stderr.contains("ROCKSPEC_BUILD_TYPE"), "{output:?}");
+        assert!(output.stderr.contains("--allow-build"), "{output:?}");
 
         let output = kctl(
             temp.path(),
@@ -409,7 +412,7 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
         );
         assert_eq!(output.code, 0, "{kind}: {output:?}");
 
-        let packed: serde_json::Value = serde_json::from_str(&output.out).unwrap();
+        let packed: serde_json::Value = serde_json::from_str(&output.stdout).unwrap();
         assert_eq!(packed["plugin"], "built", "{packed}");
         assert_eq!(packed["version"], "2.1.0", "{packed}");
         assert_eq!(
@@ -473,7 +476,7 @@ fn a_build_fails_on_a_failing_command_a_hook_or_a_missing_luarocks() {
     std::fs::write(&spec, spec_text).unwrap();
     let output = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("BUILD_FAILED"), "{output:?}");
+    assert!(output.stderr.contains("BUILD_FAILED"), "{output:?}");
 
     std::fs::write(
         &spec,
@@ -482,7 +485,7 @@ fn a_build_fails_on_a_failing_command_a_hook_or_a_missing_luarocks() {
     .unwrap();
     let output = kctl(temp.path(), &["plugin", "pack", text, "--allow-build"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("blocked by"), "{output:?}");
+    assert!(output.stderr.contains("blocked by"), "{output:?}");
 
     std::fs::write(&spec, good).unwrap();
     let mut command = Command::new(kctl_binary());
@@ -492,14 +495,14 @@ fn a_build_fails_on_a_failing_command_a_hook_or_a_missing_luarocks() {
         .env("PATH", "/nonexistent");
     let output = KctlOutput::from(command.output().unwrap());
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.err.contains("LUAROCKS_NOT_FOUND"), "{output:?}");
+    assert!(output.stderr.contains("LUAROCKS_NOT_FOUND"), "{output:?}");
 }
 
 #[test]
 fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     let temp = tempfile::tempdir().unwrap();
     let toml = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
-    let root = plugins::needs_dict(temp.path(), "needy", "1.0.0", "my_cache", Some(toml));
+    let root = plugins::with_shared_dict(temp.path(), "needy", "1.0.0", "my_cache", Some(toml));
     let pack = |args: &[&str]| pack_json(temp.path(), args);
 
     // A declaration in kctl.toml survives packing, also a second time.
@@ -524,16 +527,19 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
             &[&["plugin", "lint", root.to_str().unwrap()], args].concat(),
         )
     };
-    assert!(!lint(&[]).out.contains("SHARED_DICT_UNDECLARED"));
+    assert!(!lint(&[]).stdout.contains("SHARED_DICT_UNDECLARED"));
 
     // Without the file the linter warns, unless `--nginx` declares the setting.
     std::fs::remove_file(root.join("kong/plugins/needy/kctl.toml")).unwrap();
     let output = lint(&[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("SHARED_DICT_UNDECLARED"), "{output:?}");
+    assert!(
+        output.stdout.contains("SHARED_DICT_UNDECLARED"),
+        "{output:?}"
+    );
     assert!(
         !lint(&["--nginx", "nginx_http_lua_shared_dict=my_cache 10m"])
-            .out
+            .stdout
             .contains("SHARED_DICT_UNDECLARED")
     );
 
@@ -547,7 +553,7 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     // Neither way accepts another directive or a setting of Kong itself.
     let output = lint(&["--nginx", "nginx_http_lua_shared_dict=a 1m; user root"]);
     assert_eq!(output.code, exit_code::USAGE, "{output:?}");
-    assert!(output.err.contains("NGINX_INVALID"), "{output:?}");
+    assert!(output.stderr.contains("NGINX_INVALID"), "{output:?}");
     std::fs::write(
         root.join("kong/plugins/needy/kctl.toml"),
         "[nginx]\nplugins = \"x\"\n",
@@ -555,5 +561,5 @@ fn nginx_settings_are_declared_in_a_file_or_on_the_command_line() {
     .unwrap();
     let output = lint(&[]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.out.contains("DECLARATION_INVALID"), "{output:?}");
+    assert!(output.stdout.contains("DECLARATION_INVALID"), "{output:?}");
 }

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
+use kctl_tests::extra_nodes::new_node_in;
 use kctl_tests::go::{self, Mode};
-use kctl_tests::newcomer::new_node_in;
-use kctl_tests::shapes::stop_kong;
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ impl ProdNode {
             "kong.yml",
             "_format_version: '3.0'\nservices: [{ name: s, url: 'http://127.0.0.1:9' }]\n",
         );
-        reshape(
+        restart_with_settings(
             &node,
             &[
                 ("database", "off"),
@@ -69,7 +69,7 @@ impl ProdNode {
             _agent: Daemon::agent(&agent),
         };
         until("prod-1 to be ready", || {
-            let node = run(cluster, "node get prod-1 -o json").out;
+            let node = run(cluster, "node get prod-1 -o json").stdout;
             serde_json::from_str::<Value>(&node)
                 .ok()
                 .filter(|node| node["ready"] == true)
@@ -110,7 +110,7 @@ fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
     run(&cluster, "plugin remove my-auth --group prod --yes").ok();
     assert!(servers().is_empty());
     assert!(
-        !fs::read_to_string(text(&prod.node, "conf"))
+        !fs::read_to_string(str_field(&prod.node, "conf"))
             .unwrap()
             .contains("pluginserver")
     );
@@ -128,7 +128,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     let declaration = Some("[nginx]\nnginx_http_lua_shared_dict = \"x_cache 1m\"\n");
 
     for version in ["1.0.0", "2.0.0"] {
-        plugins::needs_dict(cluster.temp(), "x", version, "x_cache", declaration);
+        plugins::with_shared_dict(cluster.temp(), "x", version, "x_cache", declaration);
     }
     write(
         cluster.temp(),
@@ -142,7 +142,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     // In a batch, each plugin keeps its own `--allow-shadow`.
     run("plugin install x-1.0.0 --all-nodes --set-nginx --allow-shadow").ok();
     cluster
-        .install(&plugins::good(cluster.temp(), "plain", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "plain", "1.0.0"))
         .ok();
     run("plugin promote x plain --from default --group prod --dry-run").ok();
 
@@ -159,7 +159,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     run(&format!("{PROMOTE} --signature x.rock.minisig")).ok();
     assert_eq!(digest("prod"), digest("default"));
     assert_contains(
-        &fs::read_to_string(text(&prod.node, "conf")).unwrap(),
+        &fs::read_to_string(str_field(&prod.node, "conf")).unwrap(),
         "x_cache 1m",
     );
     assert_contains(&run(PROMOTE).ok(), "nothing to do");
@@ -169,13 +169,15 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     let id = run("plugin install x-2.0.0 --all-nodes --bake 1h --detach").ok();
     run(PROMOTE).fails_with("PLUGIN_BUSY");
     run(&format!("operation abort {id}"));
-    cluster.wait_ended(id.trim());
+    cluster.wait_until_ended(id.trim());
     let output = run(PROMOTE);
     assert!(
-        output.err.contains("x 2.0.0 in default ended as Aborted"),
+        output
+            .stderr
+            .contains("x 2.0.0 in default ended as Aborted"),
         "{output:?}"
     );
-    assert!(output.out.contains("nothing to do"), "{output:?}");
+    assert!(output.stdout.contains("nothing to do"), "{output:?}");
     run("plugin promote x@2.0.0 --from default --group prod").fails_with("runs x 1.0.0, not 2.0.0");
 
     // The target's pin applies, and the caller needs rights for the target group.
@@ -190,7 +192,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
         );
         let mut kctl = cluster.command(&PROMOTE.split(' ').collect::<Vec<_>>());
         KctlOutput::from(
-            kctl.env("KCTL_TOKEN", text(&token, "token"))
+            kctl.env("KCTL_TOKEN", str_field(&token, "token"))
                 .output()
                 .unwrap(),
         )
@@ -267,8 +269,8 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
             .map(|c| {
                 format!(
                     "{} {}; ",
-                    text(c, "change"),
-                    text(c, "path").replace("kong/plugins/x/", "")
+                    str_field(c, "change"),
+                    str_field(c, "path").replace("kong/plugins/x/", "")
                 )
             })
             .collect()
@@ -288,7 +290,7 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
         "error('no')",
     );
     assert_contains(&run("plugin diff x x-2.0.0").ok(), "cannot compare fields");
-    plugins::good(cluster.temp(), "y", "1.0.0");
+    plugins::working(cluster.temp(), "y", "1.0.0");
     run("plugin diff x y-1.0.0").fails_with("NAME_MISMATCH");
 
     // A removed release can still be pulled by version, with the same digest and signature.
@@ -296,7 +298,7 @@ fn a_pulled_rock_is_the_release_and_a_diff_names_files_and_fields() {
     run("plugin pull x").fails_with("PLUGIN_NOT_INSTALLED");
     run("plugin pull x@3").fails_with("it has 1.0.0-rc.1");
     let report = run_json(&cluster, "plugin pull x@1.0.0-rc.1");
-    let rock = text(&report, "file");
+    let rock = str_field(&report, "file");
     assert_eq!(
         report["install_options"],
         json!(["--as-version 1.0.0-rc.1"])

@@ -127,6 +127,6 @@ const GUARD_VERSIONS: &str = "1.0.0, bottom 0.3-1, middle 2.1-1";
 fn assert_fails_with(output: &KctlOutput, expected_parts: &[&str]) {
     assert_ne!(output.code, 0, "{expected_parts:?}: {output:?}");
     for part in expected_parts {
-        assert!(output.err.contains(part), "{part}: {output:?}");
+        assert!(output.stderr.contains(part), "{part}: {output:?}");
     }
 }

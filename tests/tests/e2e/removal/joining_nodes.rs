@@ -6,8 +6,8 @@ use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node;
-use kctl_tests::process::{hold, signal};
+use kctl_tests::extra_nodes::new_node;
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -59,7 +59,7 @@ fn last_step_named<'a>(operation: &'a Value, name: &str) -> &'a Value {
 fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
     let cluster = Cluster::start(1, 2);
     let root = cluster.temp();
-    let sources = plugins::good(root, "golden", "1.0.0");
+    let sources = plugins::working(root, "golden", "1.0.0");
     cluster.install(&sources).ok();
 
     // Pause the removal just before the purge.
@@ -78,20 +78,20 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
     let output = cluster.kctl(&args);
     assert_eq!(output.code, 0, "{output:?}");
 
-    let id = output.out.trim().to_owned();
+    let id = output.stdout.trim().to_owned();
     until("all nodes to drop the plugin", || {
         (cluster.operation(&id)["phase"] == "Paused").then_some(())
     });
 
     // Stop one agent, so that the deletion cannot finish.
     let frozen_node = cluster.nodes()[1].clone();
-    hold(&frozen_node["agent_pid"]);
+    freeze(&frozen_node["agent_pid"]);
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
     until("the first node's files to be gone", || {
         cluster
-            .files(&cluster.nodes()[0], "golden")
+            .plugin_files(&cluster.nodes()[0], "golden")
             .is_empty()
             .then_some(())
     });
@@ -129,7 +129,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
         (is_in_purge("kong-bare") && is_in_purge("kong-handmade")).then_some(())
     });
     signal(&frozen_node["agent_pid"], "CONT");
-    let operation = cluster.wait_ended(&id);
+    let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
 
     // The first node got no files, and the second kept its files and reports them.
@@ -147,7 +147,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
     });
 
     for node in cluster.nodes() {
-        assert!(cluster.files(&node, "golden").is_empty());
-        assert!(cluster.loaded(&node, "golden").is_none());
+        assert!(cluster.plugin_files(&node, "golden").is_empty());
+        assert!(cluster.loaded_version(&node, "golden").is_none());
     }
 }

@@ -5,8 +5,8 @@
 //! 3. `purge` deletes its files.
 
 use kctl_tests::cluster::{Cluster, get, request};
-use kctl_tests::process::{hold, signal};
-use kctl_tests::shapes::stop_kong;
+use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
@@ -46,7 +46,7 @@ fn start_removal(cluster: &Cluster, plugin: &str) -> String {
         "--detach",
     ]);
     assert_eq!(output.code, 0, "{output:?}");
-    output.out.trim().to_owned()
+    output.stdout.trim().to_owned()
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn the_steps_of_a_removal_run_in_order() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
     let id = start_removal(&cluster, "golden");
@@ -64,13 +64,15 @@ fn the_steps_of_a_removal_run_in_order() {
         let nodes = cluster.nodes();
 
         // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
-        let some_files_gone = nodes.iter().any(|n| cluster.files(n, "golden").is_empty());
+        let some_files_gone = nodes
+            .iter()
+            .any(|n| cluster.plugin_files(n, "golden").is_empty());
         let some_node_dropped_it = nodes
             .iter()
-            .any(|n| !cluster.directive(n).contains("golden"));
+            .any(|n| !cluster.plugins_directive(n).contains("golden"));
         let all_nodes_dropped_it = nodes
             .iter()
-            .all(|n| !cluster.directive(n).contains("golden"));
+            .all(|n| !cluster.plugins_directive(n).contains("golden"));
         if some_node_dropped_it {
             assert_eq!(
                 count_entities(&cluster, "golden"),
@@ -88,8 +90,8 @@ fn the_steps_of_a_removal_run_in_order() {
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
 
     for node in cluster.nodes() {
-        assert!(cluster.files(&node, "golden").is_empty());
-        assert_eq!(cluster.loaded(&node, "golden"), None);
+        assert!(cluster.plugin_files(&node, "golden").is_empty());
+        assert_eq!(cluster.loaded_version(&node, "golden"), None);
     }
     assert_eq!(cluster.remove("golden").code, exit_code::NOT_FOUND);
 }
@@ -99,7 +101,7 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let dry_run = ["plugin", "remove", "golden", "--all-nodes", "--dry-run"];
     let preview = || cluster.json(&dry_run)["preview"].clone();
@@ -116,11 +118,11 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     let output = cluster.kctl(&dry_run);
     assert!(
         output
-            .out
+            .stdout
             .contains("golden 1.0.0 is used by 1 route: route r."),
         "{output:?}"
     );
-    assert!(output.out.contains("1 route loses it"), "{output:?}");
+    assert!(output.stdout.contains("1 route loses it"), "{output:?}");
 
     // A dry run starts and deletes nothing.
     assert_eq!(count_entities(&cluster, "golden"), 1);
@@ -134,7 +136,7 @@ fn a_dry_run_lists_the_plugins_entities_or_why_they_are_unknown() {
     let output = cluster.kctl(&dry_run);
     assert!(
         output
-            .out
+            .stdout
             .contains("not known: no Admin API of group default answers"),
         "{output:?}"
     );
@@ -164,7 +166,7 @@ fn assert_removal_waits_for_kong(
     let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
     let broken_node = cluster.nodes()[2].clone();
@@ -178,15 +180,15 @@ fn assert_removal_waits_for_kong(
 
     for node in &cluster.nodes() {
         assert!(
-            !cluster.files(node, "golden").is_empty(),
+            !cluster.plugin_files(node, "golden").is_empty(),
             "files were deleted while a node was missing"
         );
     }
     repair_kong(&broken_node);
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     for node in cluster.nodes() {
-        assert!(cluster.files(&node, "golden").is_empty());
-        assert_eq!(cluster.loaded(&node, "golden"), None);
+        assert!(cluster.plugin_files(&node, "golden").is_empty());
+        assert_eq!(cluster.loaded_version(&node, "golden"), None);
     }
 }
 
@@ -219,7 +221,7 @@ fn a_removal_waits_for_a_stopped_kong_and_names_its_node() {
 fn a_removal_waits_for_a_frozen_kong_and_names_its_node() {
     assert_removal_waits_for_kong(
         "KONG_STOPPED",
-        |node| hold(&node["kong_pid"]),
+        |node| freeze(&node["kong_pid"]),
         |node| signal(&node["kong_pid"], "CONT"),
     );
 }
@@ -229,18 +231,18 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
 
     // Stop the agent of one node, so that its Kong keeps the plugin.
     let frozen_node = cluster.nodes()[2].clone();
-    hold(&frozen_node["agent_pid"]);
+    freeze(&frozen_node["agent_pid"]);
     let id = start_removal(&cluster, "golden");
     until("the other nodes to drop the plugin", || {
         let others = &cluster.nodes()[..2];
         others
             .iter()
-            .all(|n| cluster.loaded(n, "golden").is_none())
+            .all(|n| cluster.loaded_version(n, "golden").is_none())
             .then_some(())
     });
 
@@ -251,7 +253,7 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
     assert_eq!(code, 201, "{answer}");
 
     signal(&frozen_node["agent_pid"], "CONT");
-    let operation = cluster.wait_ended(&id);
+    let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Succeeded", "{operation:#}");
     let steps = operation["steps"].as_array().unwrap();
     assert!(
@@ -260,7 +262,7 @@ fn an_entity_created_during_a_removal_is_deleted_too() {
     );
     assert_eq!(count_entities(&cluster, "golden"), 0);
     for node in &cluster.nodes() {
-        assert!(cluster.files(node, "golden").is_empty());
+        assert!(cluster.plugin_files(node, "golden").is_empty());
     }
 }
 
@@ -279,7 +281,7 @@ fn remove_up_to_step(cluster: &Cluster, step: &str) -> String {
     ]);
     assert_eq!(output.code, 0, "{output:?}");
 
-    let operation: Value = serde_json::from_str(&output.out).unwrap();
+    let operation: Value = serde_json::from_str(&output.stdout).unwrap();
     assert_eq!(operation["phase"], "Paused");
     assert_eq!(operation["waiting_on"][0]["reason"], "STEP_DONE");
     let id = operation["id"].as_str().unwrap();
@@ -292,7 +294,7 @@ fn remove_up_to_step(cluster: &Cluster, step: &str) -> String {
 
     for node in &cluster.nodes() {
         assert!(
-            !cluster.files(node, "golden").is_empty(),
+            !cluster.plugin_files(node, "golden").is_empty(),
             "files were deleted"
         );
     }
@@ -305,7 +307,7 @@ fn a_removal_stops_after_the_requested_step() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     use_on_route(&cluster, "golden");
     let output = cluster.kctl(&[
@@ -323,22 +325,24 @@ fn a_removal_stops_after_the_requested_step() {
     // Stop after the first step, then resume.
     let id = remove_up_to_step(&cluster, "detach");
     let has_plugin = |node: &Value| {
-        cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_some()
+        cluster.plugins_directive(node).contains("golden")
+            && cluster.loaded_version(node, "golden").is_some()
     };
     assert!(cluster.nodes().iter().all(has_plugin), "a node dropped it");
     cluster.kctl(&["operation", "resume", &id]).ok();
     for node in &cluster.nodes() {
-        assert!(cluster.files(node, "golden").is_empty());
+        assert!(cluster.plugin_files(node, "golden").is_empty());
     }
 
     // Stop after the second step, then abort, which restores the entity.
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let entity = use_on_route(&cluster, "golden");
     let id = remove_up_to_step(&cluster, "disable");
     let lacks_plugin = |node: &Value| {
-        !cluster.directive(node).contains("golden") && cluster.loaded(node, "golden").is_none()
+        !cluster.plugins_directive(node).contains("golden")
+            && cluster.loaded_version(node, "golden").is_none()
     };
     assert!(cluster.nodes().iter().all(lacks_plugin), "a node kept it");
 
@@ -360,20 +364,26 @@ fn a_disabled_plugin_can_be_enabled_again() {
     let output = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let entity = use_on_route(&cluster, "golden");
     let output = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("nothing to do"), "{output:?}");
+    assert!(output.stdout.contains("nothing to do"), "{output:?}");
 
     let output = cluster.kctl(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("disable is done"), "{output:?}");
+    assert!(output.stdout.contains("disable is done"), "{output:?}");
     assert_eq!(count_entities(&cluster, "golden"), 0);
     for node in cluster.nodes() {
-        assert!(!cluster.directive(&node).contains("golden"), "{node:#}");
-        assert!(!cluster.files(&node, "golden").is_empty(), "{node:#}");
+        assert!(
+            !cluster.plugins_directive(&node).contains("golden"),
+            "{node:#}"
+        );
+        assert!(
+            !cluster.plugin_files(&node, "golden").is_empty(),
+            "{node:#}"
+        );
     }
     cluster
         .kctl(&["plugin", "enable", "golden", "--dry-run"])
@@ -383,12 +393,18 @@ fn a_disabled_plugin_can_be_enabled_again() {
     let output = cluster.kctl(&["plugin", "enable", "golden"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("golden 1.0.0 is enabled again"),
+        output.stdout.contains("golden 1.0.0 is enabled again"),
         "{output:?}"
     );
     for node in cluster.nodes() {
-        assert!(cluster.directive(&node).contains("golden"), "{node:#}");
-        assert!(cluster.loaded(&node, "golden").is_some(), "{node:#}");
+        assert!(
+            cluster.plugins_directive(&node).contains("golden"),
+            "{node:#}"
+        );
+        assert!(
+            cluster.loaded_version(&node, "golden").is_some(),
+            "{node:#}"
+        );
     }
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
     assert_eq!(get(&format!("{admin}/plugins/{entity}")).unwrap().0, 200);
@@ -403,7 +419,7 @@ fn assert_removal_and_restore_work(version: &str) {
         assert_eq!(output.code, 0, "{version}: {args:?}: {output:?}");
     };
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let entity = use_on_route(&cluster, "golden");
     let plan = cluster.json(&["plugin", "remove", "golden", "--all-nodes", "--dry-run"]);
@@ -421,7 +437,7 @@ fn assert_removal_and_restore_work(version: &str) {
     kctl_ok(&["plugin", "disable", "golden", "--all-nodes", "--yes"]);
     assert!(!entity_exists(), "{version}: disabled");
     assert_eq!(
-        cluster.loaded_on("golden"),
+        cluster.loaded_versions("golden"),
         [None, None],
         "{version}: disabled"
     );
@@ -431,7 +447,7 @@ fn assert_removal_and_restore_work(version: &str) {
     kctl_ok(&["plugin", "remove", "golden", "--all-nodes", "--yes"]);
     assert!(!entity_exists(), "{version}: removed");
     assert_eq!(
-        cluster.loaded_on("golden"),
+        cluster.loaded_versions("golden"),
         [None, None],
         "{version}: removed"
     );
@@ -439,7 +455,10 @@ fn assert_removal_and_restore_work(version: &str) {
     kctl_ok(&["plugin", "undo", "golden", "--all-nodes"]);
     assert!(entity_exists(), "{version}: undone");
     assert!(
-        cluster.loaded_on("golden").iter().all(Option::is_some),
+        cluster
+            .loaded_versions("golden")
+            .iter()
+            .all(Option::is_some),
         "{version}: undone"
     );
 }

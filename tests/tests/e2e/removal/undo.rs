@@ -65,7 +65,7 @@ fn start_removal(cluster: &Cluster, plugin: &str, extra_args: &[&str]) -> String
     ];
     let output = cluster.kctl(&[&args, extra_args].concat());
     assert_eq!(output.code, 0, "{output:?}");
-    output.out.trim().to_owned()
+    output.stdout.trim().to_owned()
 }
 
 fn abort(cluster: &Cluster, id: &str) -> KctlOutput {
@@ -74,7 +74,7 @@ fn abort(cluster: &Cluster, id: &str) -> KctlOutput {
 
 fn is_loaded_everywhere(cluster: &Cluster, plugin: &str, version: &str) -> bool {
     cluster
-        .loaded_on(plugin)
+        .loaded_versions(plugin)
         .iter()
         .all(|v| v.as_deref() == Some(version))
 }
@@ -114,16 +114,19 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     let cluster = Cluster::start(3, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let before = configure(&cluster, "golden");
     assert_eq!(before.len(), 3);
 
     // At the pause, the entities are deleted and one node has dropped the plugin.
     let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
-    cluster.waits_for(&id, "CANARY_PAUSED");
+    cluster.wait_for_reason(&id, "CANARY_PAUSED");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
-    assert_eq!(cluster.loaded_on("golden").iter().flatten().count(), 2);
+    assert_eq!(
+        cluster.loaded_versions("golden").iter().flatten().count(),
+        2
+    );
     assert_entities_are_saved_encrypted(&cluster, "x-everywhere");
 
     let plan = cluster.json(&["operation", "abort", &id, "--dry-run"]);
@@ -132,7 +135,9 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     let output = abort(&cluster, &id);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        output.err.contains("3 of 3 configurations are there again"),
+        output
+            .stderr
+            .contains("3 of 3 configurations are there again"),
         "{output:?}"
     );
 
@@ -143,11 +148,11 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
     let output = abort(&cluster, &id);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("OPERATION_ENDED"), "{output:?}");
+    assert!(output.stderr.contains("OPERATION_ENDED"), "{output:?}");
 
     // An entity whose route was deleted cannot be restored. kctl reports Kong's reason and restores the others.
     let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
-    cluster.waits_for(&id, "CANARY_PAUSED");
+    cluster.wait_for_reason(&id, "CANARY_PAUSED");
     let route_entity = before.iter().find(|e| !e["route"].is_null()).unwrap();
     let (code, _) = request(
         Method::DELETE,
@@ -161,7 +166,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
         output
-            .err
+            .stderr
             .contains("does not reference an existing 'routes' entity"),
         "{output:?}"
     );
@@ -180,7 +185,7 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
 
     // Once files are being deleted, the removal cannot be aborted.
     let id = start_removal(&cluster, "golden", &["--pause-after", "canary"]);
-    cluster.waits_for(&id, "CANARY_PAUSED");
+    cluster.wait_for_reason(&id, "CANARY_PAUSED");
 
     // Without its trash directory, one node cannot finish the purge.
     let trash = std::path::Path::new(cluster.nodes()[2]["lua_dir"].as_str().unwrap()).join("trash");
@@ -198,10 +203,13 @@ fn aborting_a_removal_restores_the_plugin_and_its_entities() {
     });
     let output = abort(&cluster, &id);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("PAST_POINT_OF_NO_RETURN"), "{output:?}");
+    assert!(
+        output.stderr.contains("PAST_POINT_OF_NO_RETURN"),
+        "{output:?}"
+    );
 
     std::fs::rename(&moved_trash, &trash).unwrap();
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 }
 
@@ -210,13 +218,13 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     let cluster = Cluster::start(3, 3);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "golden", "1.0.0"))
+        .install(&plugins::working(root, "golden", "1.0.0"))
         .ok();
     let before = configure(&cluster, "golden");
     let output = cluster.remove("golden");
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("undo: kctl plugin undo golden"),
+        output.stdout.contains("undo: kctl plugin undo golden"),
         "{output:?}"
     );
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
@@ -236,7 +244,7 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     // The undo must cover all nodes. Its last step re-creates the entities.
     let output = cluster.kctl(&["plugin", "undo", "golden", "--node", "kong-1"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("PARTIAL_UNDO"), "{output:?}");
+    assert!(output.stderr.contains("PARTIAL_UNDO"), "{output:?}");
     assert_eq!(
         cluster.kctl(&["plugin", "undo", "golden"]).code,
         exit_code::USAGE
@@ -263,7 +271,9 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
         ]);
         assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            output.out.contains("3 of 3 configurations are there again"),
+            output
+                .stdout
+                .contains("3 of 3 configurations are there again"),
             "{output:?}"
         );
     }
@@ -304,13 +314,13 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     let root = cluster.temp();
     let assert_conflict = |output: &KctlOutput, code: &str| {
         assert_eq!(output.code, exit_code::CONFLICT, "{code}: {output:?}");
-        assert!(output.err.contains(code), "{code}: {output:?}");
+        assert!(output.stderr.contains(code), "{code}: {output:?}");
     };
     let undo = |extra_args: &[&str]| {
         cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], extra_args].concat())
     };
-    let first = plugins::good(root, "golden", "1.0.0");
-    let second = plugins::good(root, "golden", "2.0.0");
+    let first = plugins::working(root, "golden", "1.0.0");
+    let second = plugins::working(root, "golden", "2.0.0");
     cluster.install(&first).ok();
     assert_conflict(&undo(&[]), "NOTHING_TO_UNDO");
     cluster.install(&second).ok();
@@ -328,11 +338,11 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     let output = undo(&[]);
     assert_conflict(&output, "PLUGIN_PINNED");
     assert!(
-        output.err.contains("kctl plugin unpin golden"),
+        output.stderr.contains("kctl plugin unpin golden"),
         "{output:?}"
     );
     assert_conflict(
-        &cluster.install(&plugins::good(root, "golden", "3.0.0")),
+        &cluster.install(&plugins::working(root, "golden", "3.0.0")),
         "PLUGIN_PINNED",
     );
     assert!(is_loaded_everywhere(&cluster, "golden", "2.0.0"));
@@ -348,8 +358,8 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
     let output = undo(&["--to", "9"]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
-    assert!(output.err.contains("REVISION_NOT_FOUND"), "{output:?}");
+    assert!(output.stderr.contains("REVISION_NOT_FOUND"), "{output:?}");
     let output = cluster.kctl(&["plugin", "history", "absent"]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
-    assert!(output.err.contains("PLUGIN_NOT_INSTALLED"), "{output:?}");
+    assert!(output.stderr.contains("PLUGIN_NOT_INSTALLED"), "{output:?}");
 }

@@ -9,8 +9,8 @@ use std::process::Command;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
+use kctl_tests::kong_nodes::{str_field, use_on_route};
 use kctl_tests::process::stop;
-use kctl_tests::shapes::{text, use_on_route};
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use crate::fixtures::exit_code;
 
 fn scrape(cluster: &Cluster, member: &Value) -> String {
     until("the metrics", || {
-        let (status, page) = cluster.page(&format!("{}/metrics", text(member, "http")))?;
+        let (status, page) = cluster.page(&format!("{}/metrics", str_field(member, "http")))?;
         (status == 200).then(|| page.as_str().unwrap().to_owned())
     })
 }
@@ -67,7 +67,7 @@ fn the_enabled_nodes_never_dip_during_an_upgrade_and_it_is_counted_once() {
     }
 
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     for member in [&leader, &follower] {
         wait_for_metrics(&cluster, member, &[(ENABLED, 3)]);
@@ -86,7 +86,7 @@ fn the_enabled_nodes_never_dip_during_an_upgrade_and_it_is_counted_once() {
     ];
     let id = start_install(
         &cluster,
-        &plugins::good(cluster.temp(), "moody", "2.0.0"),
+        &plugins::working(cluster.temp(), "moody", "2.0.0"),
         &waves,
     );
 
@@ -150,7 +150,7 @@ fn errors_and_rollbacks_are_counted() {
     let member = cluster.leader();
     let errors = r#"kctl_plugin_errors_total{group="default",plugin="moody"}"#;
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     wait_for_metrics(&cluster, &member, &[(errors, 0)]);
 
@@ -186,7 +186,7 @@ fn errors_and_rollbacks_are_counted() {
     .ok();
     let before = sum_samples(&scrape(&cluster, &member), errors);
     use_on_route(&cluster, "moody");
-    let _clients = Clients::of(&cluster.nodes());
+    let _clients = Clients::start(&cluster.nodes());
     let page = until("the errors to count", || {
         Some(scrape(&cluster, &member)).filter(|page| sum_samples(page, errors) > before)
     });

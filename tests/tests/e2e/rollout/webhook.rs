@@ -8,9 +8,9 @@ use std::sync::mpsc::{self, Receiver};
 
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, MemberFile, prepend};
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::plugins;
 use kctl_tests::process::stop;
-use kctl_tests::shapes::text;
 use kctl_tests::wait::deadline;
 use serde_json::Value;
 
@@ -73,8 +73,8 @@ impl WebhookReceiver {
 
 #[track_caller]
 fn assert_event(event: &Value, kind: &str, operation: &str) {
-    assert_eq!(text(event, "event"), kind, "{event:#}");
-    assert_eq!(text(&event["operation"], "id"), operation, "{event:#}");
+    assert_eq!(str_field(event, "event"), kind, "{event:#}");
+    assert_eq!(str_field(&event["operation"], "id"), operation, "{event:#}");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
     let root = cluster.temp();
     cluster
-        .install(&plugins::good(root, "earlier", "1.0.0"))
+        .install(&plugins::working(root, "earlier", "1.0.0"))
         .ok();
 
     // Restart all members with the webhook configured.
@@ -108,7 +108,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // Kills and restarts the leader, waits for an election, and returns the old leader's log.
     let mut kill_leader = || {
         let id = cluster.leader_id();
-        let log = members.remove(&id).unwrap().said();
+        let log = members.remove(&id).unwrap().read_log();
         members.insert(id, start(id));
         cluster.leader_id();
         log
@@ -119,11 +119,11 @@ fn each_event_arrives_once_although_the_leader_changes() {
     cluster
         .kctl(&["group", "hold", "default", "-m", "<!channel>"])
         .ok();
-    let first = start_install(&cluster, &plugins::good(root, "first", "1.0.0"), &[]);
+    let first = start_install(&cluster, &plugins::working(root, "first", "1.0.0"), &[]);
     let stall_event = hook.next_event(|_| true);
     assert_event(&stall_event, "operation.stalled", &first);
 
-    let message = text(&stall_event, "text");
+    let message = str_field(&stall_event, "text");
     assert!(
         message.contains("GROUP_HELD: group default is held"),
         "{message}"
@@ -132,7 +132,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     assert_eq!(hook.next_event(|_| true), stall_event);
 
     // A 404 is final.
-    let second = start_install(&cluster, &plugins::good(root, "second", "1.0.0"), &[]);
+    let second = start_install(&cluster, &plugins::working(root, "second", "1.0.0"), &[]);
     assert_event(&hook.next_event(|_| true), "operation.stalled", &second);
     let dropped = [(r#"kctl_webhook_events_total{outcome="dropped"}"#, 1)];
     wait_for_metrics(&cluster, &cluster.leader(), &dropped);
@@ -147,7 +147,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
     let ended_ids = [hook.next_event(is_end), hook.next_event(is_end)]
-        .map(|event| text(&event["operation"], "id").to_owned());
+        .map(|event| str_field(&event["operation"], "id").to_owned());
     assert_eq!(BTreeSet::from(ended_ids), BTreeSet::from([first, second]));
 
     // The next leader does not repeat them, if it saw them end while it was a follower.
@@ -163,7 +163,7 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let end_event = hook.next_event(is_end);
     assert_event(&end_event, "operation.ended", &broken);
 
-    let message = text(&end_event, "text");
+    let message = str_field(&end_event, "text");
     assert!(
         message.contains("install broken 1.0.0 in group default ended: Failed"),
         "{message}"

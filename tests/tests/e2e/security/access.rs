@@ -23,17 +23,17 @@ use std::time::{Duration, Instant};
 use kctl_control_plane::access::table::{AccessRule, TABLE};
 use kctl_control_plane::state::access::Role;
 use kctl_net::network::{Dialer, Tcp, Timeouts, dialer};
-use kctl_net::tls::{Authority, Keys, LIFETIME, Material, Token, new_key};
+use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
-use kctl_tests::net::{MEMBERS, NODES, Net};
-use kctl_tests::newcomer::new_node;
+use kctl_tests::extra_nodes::new_node;
+use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster};
 use kctl_tests::process::kill;
 use kctl_tests::wait::{deadline, within};
-use kctl_tests::web::{block_on, follow, status};
+use kctl_tests::web::{block_on, follow_lines, status};
 use kctl_tests::{plugins, until};
 use tonic::codegen::{Service as _, http};
 
@@ -158,13 +158,13 @@ fn should_have_access(rule: &AccessRule, caller: &Caller) -> bool {
 /// Calls the method or route of `rule` on a member, and returns whether the caller got access.
 async fn gets_access(caller: &Caller, member: &serde_json::Value, rule: &AccessRule) -> bool {
     // A route is written as `GET /path`, and a gRPC method as `package.Service/Method`.
-    let Some((method, route)) = rule.what.split_once(' ') else {
-        let port = if rule.what.starts_with("kctl.raft") {
+    let Some((method, route)) = rule.endpoint.split_once(' ') else {
+        let port = if rule.endpoint.starts_with("kctl.raft") {
             "raft"
         } else {
             "grpc"
         };
-        let code = call(caller, member[port].as_str().unwrap(), rule.what).await;
+        let code = call(caller, member[port].as_str().unwrap(), rule.endpoint).await;
         return !DENIAL_CODES.contains(&code.as_str());
     };
 
@@ -193,20 +193,25 @@ fn every_method_and_route_follows_the_access_table() {
     let person = |name, token: String, passes_rule| Caller {
         name,
         token: Some(token),
-        dialer: make_dialer(&cluster, &own_authority, None, LIFETIME),
+        dialer: make_dialer(&cluster, &own_authority, None, CERTIFICATE_LIFETIME),
         passes_rule,
     };
     let machine = |name, subject, passes_rule| Caller {
         name,
         token: None,
-        dialer: make_dialer(&cluster, &own_authority, Some(subject), LIFETIME),
+        dialer: make_dialer(
+            &cluster,
+            &own_authority,
+            Some(subject),
+            CERTIFICATE_LIFETIME,
+        ),
         passes_rule,
     };
     let callers = [
         Caller {
             name: "anonymous",
             token: None,
-            dialer: make_dialer(&cluster, &own_authority, None, LIFETIME),
+            dialer: make_dialer(&cluster, &own_authority, None, CERTIFICATE_LIFETIME),
             passes_rule: |_| false,
         },
         person("expired", expired, |_| false),
@@ -226,12 +231,15 @@ fn every_method_and_route_follows_the_access_table() {
 
     // Logging out revokes the caller's token, so it comes last.
     let mut rules: Vec<&AccessRule> = TABLE.iter().collect();
-    rules.sort_by_key(|rule| rule.what.ends_with("/Logout"));
+    rules.sort_by_key(|rule| rule.endpoint.ends_with("/Logout"));
     for rule in rules {
         for caller in &callers {
             let has_access = block_on(gets_access(caller, &member, rule));
             if has_access != should_have_access(rule, caller) {
-                mismatches.push(format!("{} as {}: {has_access}", rule.what, caller.name));
+                mismatches.push(format!(
+                    "{} as {}: {has_access}",
+                    rule.endpoint, caller.name
+                ));
             }
         }
     }
@@ -253,7 +261,7 @@ fn an_agent_reads_only_its_own_node() {
             &cluster,
             &cluster_authority(&cluster),
             Some(subject),
-            LIFETIME,
+            CERTIFICATE_LIFETIME,
         );
         let caller = Caller::without_token(dialer);
         let answer = block_on(send(&caller, &url, "kctl.v1.NodeService/Get", request))
@@ -280,7 +288,7 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
         (
             &foreign_authority,
             "node/kong-1",
-            LIFETIME,
+            CERTIFICATE_LIFETIME,
             "CERTIFICATE_FOREIGN",
         ),
         (
@@ -289,8 +297,13 @@ fn invalid_certificates_and_tokens_are_refused_with_the_reason() {
             Duration::ZERO,
             "CERTIFICATE_EXPIRED",
         ),
-        (&own_authority, "member/1", LIFETIME, "NOT_ALLOWED"),
-        (&own_authority, "node/kong-1", LIFETIME, ""),
+        (
+            &own_authority,
+            "member/1",
+            CERTIFICATE_LIFETIME,
+            "NOT_ALLOWED",
+        ),
+        (&own_authority, "node/kong-1", CERTIFICATE_LIFETIME, ""),
     ] {
         let dialer = make_dialer(&cluster, issuer, Some(subject), lifetime);
         let caller = Caller::without_token(dialer);
@@ -351,7 +364,7 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
     let secret = new_token["token"].as_str().unwrap().to_owned();
     let (event_sender, event_receiver) = std::sync::mpsc::channel();
     let stream = std::thread::spawn(move || {
-        follow(&dir, Some(&secret), &events, |_| {
+        follow_lines(&dir, Some(&secret), &events, |_| {
             let _ = event_sender.send(());
             true
         });
@@ -370,7 +383,7 @@ fn a_revoked_token_ends_streams_and_a_group_limits_changes() {
 
     // An operator of another group cannot install here.
     let group_token = create_token(&cluster, &["--role", "operator", "--group", "elsewhere"]);
-    let source = plugins::good(cluster.temp(), "limited", "1.0.0");
+    let source = plugins::working(cluster.temp(), "limited", "1.0.0");
     let install = ["plugin", "install", source.to_str().unwrap(), "--all-nodes"];
     let output = cluster
         .command(&install)
@@ -448,7 +461,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
             .count()
     };
     let exit_status = until("one of the agents to be refused", || {
-        agents.iter_mut().find_map(Daemon::ended)
+        agents.iter_mut().find_map(Daemon::try_exit_code)
     });
     assert_eq!(exit_status, Some(1));
     until("the other one to join", || {
@@ -456,7 +469,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
     });
 
     // The authority changes while a plugin is rolled out, and the leader is killed.
-    let source = plugins::good(cluster.temp(), "rotated", "1.0.0");
+    let source = plugins::working(cluster.temp(), "rotated", "1.0.0");
     let node_id = cluster.nodes().remove(0)["id"].as_str().unwrap().to_owned();
     cluster
         .kctl(&["node", "hold", &node_id, "-m", "a new authority"])
@@ -475,7 +488,7 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
     kill(&cluster.leader()["pid"]);
     assert!(cluster.operation(id.trim())["finished_at"].is_null());
     cluster.kctl(&["node", "unhold", &node_id]).ok();
-    assert_eq!(cluster.wait_ended(id.trim())["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(id.trim())["phase"], "Succeeded");
 
     // During a rotation the agent trusts two authorities.
     let is_renewed = || {
@@ -509,10 +522,12 @@ fn a_join_token_has_limited_uses_and_rotating_the_authority_loses_no_node() {
 
 #[test]
 fn a_cluster_grows_from_one_member_with_tokens_only() {
-    let Some(net) = Net::start(true) else { return };
+    let Some(net) = NetworkCluster::start(true) else {
+        return;
+    };
     let voters = || {
         let list: serde_json::Value =
-            serde_json::from_str(&net.kctl(&["cluster", "members", "-o", "json"]).out).ok()?;
+            serde_json::from_str(&net.kctl(&["cluster", "members", "-o", "json"]).stdout).ok()?;
         let members = list
             .as_array()
             .or_else(|| list["members"].as_array())?
@@ -520,26 +535,28 @@ fn a_cluster_grows_from_one_member_with_tokens_only() {
         (members.iter().filter(|m| m["role"] == "voter").count() == MEMBERS.len()).then_some(())
     };
     until("all members to vote", voters);
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
-    net.succeeds(&net.begin(&["plugin", "install", source.to_str().unwrap()]));
-    assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
-    net.succeeds(&net.begin(&["plugin", "remove", "remote", "--yes"]));
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
+    net.wait_for_success(&net.start_operation(&["plugin", "install", source.to_str().unwrap()]));
+    assert_eq!(NODES.map(|n| net.sighup_count(n)), [1; 3]);
+    net.wait_for_success(&net.start_operation(&["plugin", "remove", "remote", "--yes"]));
 }
 
 #[test]
 fn a_running_cluster_turns_on_encryption_without_losing_an_operation() {
-    let Some(net) = Net::start(false) else { return };
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
-    let id = net.begin_paused(&["plugin", "install", source.to_str().unwrap()]);
+    let Some(net) = NetworkCluster::start(false) else {
+        return;
+    };
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
+    let id = net.start_paused_operation(&["plugin", "install", source.to_str().unwrap()]);
     net.kctl(&["cluster", "encrypt"]).ok();
     net.kctl(&["operation", "promote", &id, "--detach"]).ok();
-    net.succeeds(&id);
-    assert_eq!(NODES.map(|n| net.hups(n)), [1; 3]);
+    net.wait_for_success(&id);
+    assert_eq!(NODES.map(|n| net.sighup_count(n)), [1; 3]);
 
     let members = net.kctl(&["cluster", "members"]);
     assert_eq!(members.code, 0, "{members:?}");
     assert_eq!(
-        members.out.matches("https://").count(),
+        members.stdout.matches("https://").count(),
         MEMBERS.len(),
         "{members:?}"
     );

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_shared::signature::MOST;
+use kctl_shared::signature::MAX_KEYS_OR_SIGNATURES;
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::plugins;
 use kctl_tests::process::kill;
 
@@ -29,7 +29,7 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
     let cluster = Cluster::start(1, 1);
     let [secret, public] = generate_keys(&cluster, "ours");
     let [unknown_key, _] = generate_keys(&cluster, "theirs");
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     cluster.install(&plugin).ok();
     let require_signatures = || cluster.kctl(&["group", "set", "--signed-by", &public]);
 
@@ -40,7 +40,7 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
     require_signatures().ok();
 
     // Rejected: no signature, an unknown key, and the signature of another plugin.
-    let other = plugins::good(cluster.temp(), "other", "1.0.0");
+    let other = plugins::working(cluster.temp(), "other", "1.0.0");
     let unsigned = cluster.install(&other);
     assert_eq!(unsigned.code, exit_code::DENIED);
     unsigned.fails_with("SIGNATURE_MISSING");
@@ -70,7 +70,7 @@ fn a_group_accepts_only_plugins_that_its_keys_signed() {
 
     cluster.kctl(&["group", "set", "--no-signed-by"]).ok();
     cluster
-        .install(&plugins::good(cluster.temp(), "third", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "third", "1.0.0"))
         .ok();
 }
 
@@ -91,7 +91,7 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
 
     // The supervisor restarts the agent with the new file.
     kill(&node["agent_pid"]);
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     cluster.install(&plugin).fails_with("SIGNATURE_MISSING");
     sign(&cluster, &plugin, &unknown_key);
     cluster.install(&plugin).fails_with("SIGNATURE_KEY_UNKNOWN");
@@ -102,7 +102,7 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
 #[test]
 fn a_full_list_of_signatures_keeps_its_entries_and_admits_an_accepted_key() {
     let cluster = Cluster::start(1, 1);
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     let upload = |name: &str| {
         let [secret, public] = generate_keys(&cluster, name);
         sign(&cluster, &plugin, &secret);
@@ -111,8 +111,10 @@ fn a_full_list_of_signatures_keeps_its_entries_and_admits_an_accepted_key() {
     };
 
     // Fill the release's list of signatures. Further ones do not displace these.
-    let first_keys: Vec<String> = (0..MOST).map(|n| upload(&format!("first-{n}"))).collect();
-    for n in 0..MOST {
+    let first_keys: Vec<String> = (0..MAX_KEYS_OR_SIGNATURES)
+        .map(|n| upload(&format!("first-{n}")))
+        .collect();
+    for n in 0..MAX_KEYS_OR_SIGNATURES {
         upload(&format!("other-{n}"));
     }
     for public in &first_keys {
@@ -165,7 +167,7 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
         .ok();
 
     for name in ["theirs", "ours"] {
-        let plugin = plugins::good(cluster.temp(), name, "1.0.0");
+        let plugin = plugins::working(cluster.temp(), name, "1.0.0");
         let report = cluster.json(&[
             "plugin",
             "sign",

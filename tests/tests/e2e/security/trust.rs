@@ -13,9 +13,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
-use kctl_tests::packaged::{Master, PackagedNode, can_switch_users, give_to_kong, write_with_mode};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::packaged::{
+    Master, PackagedNode, can_switch_users, chown_to_kong, write_with_mode,
+};
 use kctl_tests::plugins;
-use kctl_tests::shapes::{reshape, text};
 
 const PLUGIN: &str = "probe";
 /// Stands for a password.
@@ -44,7 +46,7 @@ impl Site {
     }
 
     fn start_kong(&self) {
-        reshape(&self.kong.node, &[]);
+        restart_with_settings(&self.kong.node, &[]);
     }
 
     /// A path in the node's home, which belongs to root.
@@ -57,7 +59,7 @@ impl Site {
     }
 
     fn install_with(&self, version: &str, flags: &[&str]) -> KctlOutput {
-        let source = plugins::good(self.cluster.temp(), PLUGIN, version);
+        let source = plugins::working(self.cluster.temp(), PLUGIN, version);
         self.cluster.kctl(
             &[
                 &[
@@ -77,7 +79,9 @@ impl Site {
     #[track_caller]
     fn assert_runs(&self, version: &str) {
         assert_eq!(
-            self.cluster.loaded(&self.kong.node, PLUGIN).as_deref(),
+            self.cluster
+                .loaded_version(&self.kong.node, PLUGIN)
+                .as_deref(),
             Some(version)
         );
     }
@@ -90,9 +94,9 @@ impl Site {
                     "doctor",
                     "--local",
                     "--conf",
-                    text(node, "conf"),
+                    str_field(node, "conf"),
                     "--kong",
-                    text(node, "kong"),
+                    str_field(node, "kong"),
                 ],
                 flags,
             ]
@@ -109,7 +113,7 @@ impl Site {
             &script.replace("\nexec ", &format!("\n{line}\nexec ")),
             0o755,
         );
-        give_to_kong(&edited);
+        chown_to_kong(&edited);
         std::fs::rename(edited, self.kong.path("kong")).unwrap();
     }
 }

@@ -16,9 +16,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, KctlOutput, header, kctl_binary};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::container::Pod;
-use kctl_tests::shapes::use_on_route;
+use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::wait::within;
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
@@ -33,14 +33,14 @@ const UNUSED_SIGNING_KEY: &str = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fIC
 fn require_signatures(pod: &mut Pod) {
     let config = pod.path("agent.toml");
     fs::write(&config, format!("signed_by = [{UNUSED_SIGNING_KEY:?}]\n")).unwrap();
-    pod.set("KCTL_AGENT_CONFIG", &config);
+    pod.set_variable("KCTL_AGENT_CONFIG", &config);
 }
 
 /// A cluster whose plugin `moody` 1.0.0 is in use.
 fn start_with_plugin_in_use() -> Cluster {
     let cluster = Cluster::start(1, 1);
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     use_on_route(&cluster, "moody");
     cluster
@@ -48,12 +48,12 @@ fn start_with_plugin_in_use() -> Cluster {
 
 fn wait_for_version(pod: &Pod, version: &str) {
     until(&format!("the pod to answer with {version}"), || {
-        header(&pod.node, "/r", "x-tried").filter(|served| served == version)
+        proxy_header(&pod.node, "/r", "x-tried").filter(|served| served == version)
     });
 }
 
 fn has_loaded(pod: &Pod, plugin: &str) -> bool {
-    pod.loaded().unwrap().get(plugin).is_some()
+    pod.loaded_plugins().unwrap().get(plugin).is_some()
 }
 
 fn node_ids(cluster: &Cluster) -> Vec<Value> {
@@ -107,33 +107,33 @@ fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
     let cluster = Cluster::start(1, 1);
     let pod = Pod::new(&cluster, "pod");
     let mut container = pod.start(&cluster);
-    let master = container.master();
+    let master = container.master_pid();
 
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     use_on_route(&cluster, "moody");
     wait_for_version(&pod, "1.0.0");
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "2.0.0"))
         .ok();
     wait_for_version(&pod, "2.0.0");
     assert_eq!(pod.view(&cluster).unwrap()["conditions"], json!([]));
 
     // Only the pod has traffic, so only its standard error can show the errors.
-    let clients = Clients::of(std::slice::from_ref(&pod.node));
+    let clients = Clients::start(std::slice::from_ref(&pod.node));
     let output = cluster.install(&plugins::with_code(
         cluster.temp(),
         "moody",
         "3.0.0",
         THROWS,
     ));
-    assert!(output.err.contains("pod failed"), "{output:?}");
+    assert!(output.stderr.contains("pod failed"), "{output:?}");
 
     output.fails_with("PLUGIN_THROWS");
     wait_for_version(&pod, "2.0.0");
     assert_contains(
-        &container.said(),
+        &container.read_log(),
         "handler.lua:2: attempt to index field 'limits'",
     );
     drop(clients);
@@ -141,13 +141,17 @@ fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
     // A release whose workers do not start is rolled back too.
     fs::write(pod.path("prefix/poison"), "").unwrap();
     cluster
-        .install(&plugins::poisonable(cluster.temp(), "moody", "4.0.0"))
+        .install(&plugins::broken_on_poisoned_node(
+            cluster.temp(),
+            "moody",
+            "4.0.0",
+        ))
         .fails_with("this node is poisoned");
     wait_for_version(&pod, "2.0.0");
 
     cluster.remove("moody").ok();
-    assert_eq!(pod.loaded().unwrap().get("moody"), None);
-    assert_eq!(container.master(), master);
+    assert_eq!(pod.loaded_plugins().unwrap().get("moody"), None);
+    assert_eq!(container.master_pid(), master);
     assert_eq!(container.stop("QUIT"), Some(0));
     wait_until_pod_has_left(&cluster);
 }
@@ -156,21 +160,25 @@ fn install_upgrade_rollback_and_removal_keep_the_same_kong_master() {
 fn the_hook_serves_an_init_container_and_then_the_proxy() {
     let cluster = start_with_plugin_in_use();
     cluster
-        .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "second", "1.0.0"))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
-    let volume = pod.unset("KCTL_DIR").unwrap();
+    let volume = pod.unset_variable("KCTL_DIR").unwrap();
 
     // Copying twice does no harm.
     for _ in 0..2 {
         cluster.kctl(&["node-agent", "copy-to", &volume]).ok();
     }
-    pod.set("BASH_ENV", &format!("{volume}/hook"));
+    pod.set_variable("BASH_ENV", &format!("{volume}/hook"));
 
     // As in the image, where the logs are links, and with a secret in a file.
-    pod.unset("KONG_PROXY_ERROR_LOG");
-    fs::write(pod.path("host"), pod.unset("KONG_PG_HOST").unwrap()).unwrap();
-    pod.set("KONG_PG_HOST_FILE", &pod.path("host"));
+    pod.unset_variable("KONG_PROXY_ERROR_LOG");
+    fs::write(
+        pod.path("host"),
+        pod.unset_variable("KONG_PG_HOST").unwrap(),
+    )
+    .unwrap();
+    pod.set_variable("KONG_PG_HOST_FILE", &pod.path("host"));
     let entrypoint = write_entrypoint(&pod);
 
     // The hook leaves other bash scripts alone.
@@ -185,12 +193,12 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     let wait_for_db =
         format!("export KONG_NGINX_DAEMON=on KONG_PREFIX=$PWD/job; {kong} start; {kong} stop");
     let mut job = pod.spawn(pod.command(&[&entrypoint, "bash", "-ec", &wait_for_db]));
-    assert_eq!(job.exit_code(), Some(0));
+    assert_eq!(job.wait_for_exit(), Some(0));
     assert_eq!(node_ids(&cluster), ["kong-1"]);
 
     // The proxy container starts with the plugins, and without kctl's own variables.
     let mut container = pod.spawn(pod.command(&[&entrypoint, "kong", "docker-start"]));
-    pod.until_up(&cluster);
+    pod.wait_until_ready(&cluster);
     wait_for_version(&pod, "1.0.0");
     let environment = fs::read_to_string(pod.path("environment")).unwrap();
     assert!(
@@ -209,11 +217,11 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
         (enabled.count() == 2).then_some(())
     });
     assert!(
-        !container.said().contains("SIGHUP"),
+        !container.read_log().contains("SIGHUP"),
         "the proof needs no reload"
     );
 
-    let _clients = Clients::of(std::slice::from_ref(&pod.node));
+    let _clients = Clients::start(std::slice::from_ref(&pod.node));
     let output = cluster.install(&plugins::with_code(
         cluster.temp(),
         "moody",
@@ -223,7 +231,7 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
     output.fails_with("PLUGIN_THROWS");
 
     let quit = pod.command(&[kong, "quit", "--wait=1"]).spawn();
-    assert_eq!(container.exit_code(), Some(0));
+    assert_eq!(container.wait_for_exit(), Some(0));
     quit.unwrap().wait().unwrap();
     wait_until_pod_has_left(&cluster);
 }
@@ -232,12 +240,12 @@ fn the_hook_serves_an_init_container_and_then_the_proxy() {
 fn a_job_gets_the_plugins_and_registers_nothing() {
     let cluster = start_with_plugin_in_use();
     let pod = Pod::new(&cluster, "job");
-    let run = |args: &[&str]| KctlOutput::from(pod.under_run(args).output().unwrap());
+    let run = |args: &[&str]| KctlOutput::from(pod.supervised_command(args).output().unwrap());
 
     run(&[pod.kong(), "migrations", "up"]).ok();
     let output = run(&["sh", "-c", "echo $KONG_PLUGINS $KCTL_JOIN_TOKEN; exit 7"]);
     assert_eq!(output.code, 7, "{output:?}");
-    assert_eq!(output.out.as_str(), "bundled,moody\n", "{output:?}");
+    assert_eq!(output.stdout.as_str(), "bundled,moody\n", "{output:?}");
     let missing_command = cluster.temp().join("no-such-command");
     run(&[missing_command.to_str().unwrap()]).fails_with("KONG_NOT_FOUND");
     assert_eq!(node_ids(&cluster), ["kong-1"]);
@@ -247,7 +255,7 @@ fn a_job_gets_the_plugins_and_registers_nothing() {
 fn the_agent_repairs_a_reload_with_the_containers_variables() {
     let cluster = Cluster::start(1, 1);
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
     let container = pod.start(&cluster);
@@ -255,10 +263,10 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
         until("the plugin to be back", || {
             let kong_env = fs::read_to_string(pod.path("prefix/.kong_env")).ok()?;
             let is_prepared = kong_env.contains("bundled,moody") && kong_env.contains("/kctl/lua/");
-            let has_reloaded = container.said().matches("(SIGHUP) received").count() >= reloads;
+            let has_reloaded = container.read_log().matches("(SIGHUP) received").count() >= reloads;
             let node = pod.view(&cluster)?;
             let is_healthy = node["ready"] == true && node["plugins"][0]["state"] == "healthy";
-            let is_loaded = is_healthy && pod.loaded()?.get("moody").is_some();
+            let is_loaded = is_healthy && pod.loaded_plugins()?.get("moody").is_some();
             (is_prepared && has_reloaded && is_loaded).then_some(())
         });
     };
@@ -277,16 +285,16 @@ fn the_agent_repairs_a_reload_with_the_containers_variables() {
     until_repaired(&pod, 2);
 
     // This one fails, because Kong cannot find the plugin that stays listed.
-    pod.unset("KONG_PLUGINS");
+    pod.unset_variable("KONG_PLUGINS");
     KctlOutput::from(pod.command(&[pod.kong(), "reload"]).output().unwrap()).ok();
     until_repaired(&pod, 3);
 
     let output = pod
-        .under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
+        .supervised_command(&["sh", "-c", "echo $KONG_PLUGINS"])
         .output()
         .unwrap();
     assert_eq!(KctlOutput::from(output).ok(), "bundled,moody\n");
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "2.0.0"))
         .ok();
 }

@@ -8,8 +8,8 @@ use std::process::Command;
 use kctl_net::tls::{Token, fingerprint};
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::daemon::{Daemon, prepend};
-use kctl_tests::newcomer::new_node;
-use kctl_tests::process::{hold, kill, signal, stop, until_ended};
+use kctl_tests::extra_nodes::new_node;
+use kctl_tests::process::{freeze, kill, signal, stop, wait_for_exit};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -81,7 +81,7 @@ impl Machine {
     fn stop_kong(&self) {
         let master = fs::read_to_string(self.home.join("prefix/pids/nginx.pid")).unwrap();
         self.kong(&["stop", "-p", self.home.join("prefix").to_str().unwrap()]);
-        until_ended(&master.trim().parse().unwrap());
+        wait_for_exit(&master.trim().parse().unwrap());
     }
 
     /// The value of `plugins` in kong.conf.
@@ -96,7 +96,7 @@ impl Machine {
 
 fn find_node(cluster: &Cluster, id: &str) -> Option<Value> {
     let nodes: Value =
-        serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).unwrap();
+        serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).stdout).unwrap();
     nodes
         .as_array()
         .unwrap()
@@ -109,7 +109,7 @@ fn find_node(cluster: &Cluster, id: &str) -> Option<Value> {
 fn wait_for_plugins(cluster: &Cluster, id: &str, plugins: &[&str]) {
     until(&format!("{id} to run {plugins:?}"), || {
         let nodes: Value =
-            serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).ok()?;
+            serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).stdout).ok()?;
         let node = nodes.as_array()?.iter().find(|node| node["id"] == id)?;
         let reported = node["plugins"].as_array()?;
         let names: Vec<_> = reported.iter().map(|plugin| &plugin["name"]).collect();
@@ -127,7 +127,7 @@ fn wait_until_forgotten(cluster: &Cluster, id: &str) {
 }
 
 fn install(cluster: &Cluster, name: &str) -> KctlOutput {
-    cluster.install(&plugins::good(cluster.temp(), name, "1.0.0"))
+    cluster.install(&plugins::working(cluster.temp(), name, "1.0.0"))
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_machine_deregisters_and_returns_with_the_current_plugins() {
     agent.stop();
     assert!(find_node(&cluster, "auto-1").is_some());
     let agent = Daemon::agent(&machine.config);
-    agent.until_said("connected");
+    agent.wait_for_log("connected");
 
     // An agent that stops after its Kong does. Neither joining nor leaving adds an audit record.
     machine.stop_kong();
@@ -221,10 +221,10 @@ fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
     let (agent, _) = machine.boot();
     wait_for_plugins(&cluster, "auto-1", &[]);
 
-    hold(&agent.pid());
+    freeze(&agent.pid());
     let output = install(&cluster, "probe");
-    assert!(output.out.contains("loaded on 1/2 nodes"), "{output:?}");
-    assert!(!output.out.contains("Safe to attach"), "{output:?}");
+    assert!(output.stdout.contains("loaded on 1/2 nodes"), "{output:?}");
+    assert!(!output.stdout.contains("Safe to attach"), "{output:?}");
     output.fails_with("excused auto-1: silent since");
     wait_until_forgotten(&cluster, "auto-1");
 
@@ -253,7 +253,7 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
 
     // A member that has restarted alone still knows the last change.
     let only_member = Daemon::member(&cluster.member_config(1));
-    only_member.until_said("member is up");
+    only_member.wait_for_log("member is up");
     assert_contains(&second.sync().ok(), "probe 1.0.0");
 
     let _majority = Daemon::member(&cluster.member_config(2));
@@ -289,7 +289,7 @@ fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
     until("the token to count", || {
         cluster
             .kctl(&["auth", "token", "list"])
-            .out
+            .stdout
             .contains(&token.id())
             .then_some(())
     });

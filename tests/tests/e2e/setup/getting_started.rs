@@ -195,7 +195,11 @@ fn assert_page_works(setup: &str, markdown: &str) {
     }
 
     let home = Home::new();
-    let KctlOutput { code, out, err } = home.bash(&script);
+    let KctlOutput {
+        code,
+        stdout: out,
+        stderr: err,
+    } = home.bash(&script);
     println!("{out}{err}");
 
     let outputs: Vec<_> = out.split(END_OF_STEP).collect();

@@ -14,8 +14,8 @@ use controller::{
     start_pods, until_ready,
 };
 use kctl_tests::cluster::{Cluster, request};
-use kctl_tests::process::{hold, signal};
-use kctl_tests::shapes::{reshape, text, until_served, use_on_route};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field, use_on_route, wait_until_served};
+use kctl_tests::process::{freeze, signal};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ fn limits_object() -> Value {
 
 fn install(cluster: &Cluster) {
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "1.0.0"))
         .ok();
 }
 
@@ -63,14 +63,14 @@ fn wait_for_reason(cluster: &Cluster, id: &str, reason: &str, expected_text: &st
             let reasons = cluster.operation(id)["waiting_on"].as_array()?.clone();
             reasons
                 .into_iter()
-                .find(|w| w["reason"] == reason && text(w, "message").contains(expected_text))
+                .find(|w| w["reason"] == reason && str_field(w, "message").contains(expected_text))
         },
     )
 }
 
 #[track_caller]
 fn assert_ends_as(cluster: &Cluster, id: &str, phase: &str) {
-    let operation = cluster.wait_ended(id);
+    let operation = cluster.wait_until_ended(id);
     assert_eq!(operation["phase"], phase, "{operation:#}");
 }
 
@@ -87,13 +87,13 @@ fn remove_from_first(cluster: &Cluster) -> (String, Value) {
         cluster
             .nodes()
             .into_iter()
-            .find(|pod| cluster.directive(pod).contains("golden"))
+            .find(|pod| cluster.plugins_directive(pod).contains("golden"))
             .unwrap(),
     )
 }
 
 fn in_prefix(pod: &Value, name: &str) -> PathBuf {
-    Path::new(text(pod, "prefix")).join(name)
+    Path::new(str_field(pod, "prefix")).join(name)
 }
 
 /// Installs a plugin that stalls the pod's next reload while the file `brake` exists. The old
@@ -105,7 +105,7 @@ fn stall_next_reload(cluster: &Cluster, pod: &Value) {
           if brake then brake:close(); io.open(prefix .. "/braking", "w"):close() end
         until not brake or os.time() > limit"#;
     cluster
-        .install_unjudged(&plugins::with_code(cluster.temp(), "brake", "1.0.0", code))
+        .install_without_lint(&plugins::with_code(cluster.temp(), "brake", "1.0.0", code))
         .ok();
     fs::write(in_prefix(pod, "brake"), "").unwrap();
 }
@@ -130,11 +130,11 @@ fn a_removal_names_the_objects_of_every_pod() {
         &second,
         &[limits_object(), cluster_plugin("golden", "everywhere")],
     );
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
     cluster
-        .install(&plugins::good(cluster.temp(), "golden", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "golden", "2.0.0"))
         .ok();
-    until_served(&cluster.nodes(), Some("2.0.0"));
+    wait_until_served(&cluster.nodes(), Some("2.0.0"));
 
     // The preview names each object once.
     let dry_run = [&REMOVE[..], &["--dry-run"]].concat();
@@ -155,7 +155,7 @@ fn a_removal_names_the_objects_of_every_pod() {
     );
 
     // The removal waits for each pod in turn, and reloads none until the objects are gone.
-    let reloads = || [&first, &second].map(|pod| cluster.hups(pod));
+    let reloads = || [&first, &second].map(|pod| cluster.sighup_count(pod));
     let before = reloads();
     let id = start_operation(&cluster, &REMOVE, &[]);
     assert_eq!(
@@ -173,7 +173,7 @@ fn a_removal_names_the_objects_of_every_pod() {
     // Tags that are no Kubernetes names never become a command.
     post_plugins(&second, &[kong_plugin("golden", "shop", "limits;more")]);
     let reason = wait_for_reason(&cluster, &id, "DECLARED_IN_FILE", "kubectl get kongplugins");
-    assert!(!text(&reason, "message").contains("more"), "{reason}");
+    assert!(!str_field(&reason, "message").contains("more"), "{reason}");
     assert_eq!(reloads(), before);
 
     post_plugins(&second, &[]);
@@ -187,7 +187,7 @@ fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
     install(&cluster);
     let (id, pod) = remove_from_first(&cluster);
     post_plugins(&pod, &[limits_object()]);
-    let reloads = cluster.hups(&pod);
+    let reloads = cluster.sighup_count(&pod);
 
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
@@ -196,8 +196,8 @@ fn a_pod_waits_if_the_plugin_comes_back_after_the_barrier() {
         wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN)["node"],
         pod["id"]
     );
-    assert_eq!(cluster.hups(&pod), reloads);
-    assert!(cluster.directive(&pod).contains("golden"));
+    assert_eq!(cluster.sighup_count(&pod), reloads);
+    assert!(cluster.plugins_directive(&pod).contains("golden"));
 
     post_plugins(&pod, &[]);
     assert_ends_as(&cluster, &id, "Succeeded");
@@ -211,14 +211,14 @@ fn a_pod_waits_while_its_configuration_cannot_be_read() {
     let (id, pod) = remove_from_first(&cluster);
 
     // The agent cannot use an Admin API that expects the PROXY protocol.
-    reshape(
+    restart_with_settings(
         &pod,
         &[(
             "admin_listen",
             &format!("{} proxy_protocol", admin_address(&pod)),
         )],
     );
-    let reloads = cluster.hups(&pod);
+    let reloads = cluster.sighup_count(&pod);
 
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
@@ -229,10 +229,10 @@ fn a_pod_waits_while_its_configuration_cannot_be_read() {
         "NO_ADMIN_API",
         "cannot read the configuration that was posted",
     );
-    assert_eq!(cluster.hups(&pod), reloads);
-    assert!(cluster.directive(&pod).contains("golden"));
+    assert_eq!(cluster.sighup_count(&pod), reloads);
+    assert!(cluster.plugins_directive(&pod).contains("golden"));
 
-    reshape(&pod, &[("admin_listen", &admin_listen(&pod))]);
+    restart_with_settings(&pod, &[("admin_listen", &admin_listen(&pod))]);
     assert_ends_as(&cluster, &id, "Succeeded");
 }
 
@@ -242,7 +242,7 @@ fn a_leftover_stays_while_the_pod_uses_it() {
     install(&cluster);
     let (id, pod) = remove_from_first(&cluster);
     post_plugins(&pod, &[limits_object()]);
-    let reloads = cluster.hups(&pod);
+    let reloads = cluster.sighup_count(&pod);
 
     // The removal ends without this pod, which keeps the plugin as a leftover.
     cluster
@@ -251,7 +251,7 @@ fn a_leftover_stays_while_the_pod_uses_it() {
             "excuse",
             &id,
             "--node",
-            text(&pod, "id"),
+            str_field(&pod, "id"),
             "-m",
             "it is behind",
         ])
@@ -259,7 +259,7 @@ fn a_leftover_stays_while_the_pod_uses_it() {
     cluster
         .kctl(&["operation", "promote", &id, "--detach"])
         .ok();
-    cluster.wait_ended(&id);
+    cluster.wait_until_ended(&id);
     until("the pod to name the object", || {
         cluster
             .json(&["node", "list"])
@@ -267,11 +267,14 @@ fn a_leftover_stays_while_the_pod_uses_it() {
             .contains(DELETE_PLUGIN)
             .then_some(())
     });
-    assert_eq!(cluster.hups(&pod), reloads);
+    assert_eq!(cluster.sighup_count(&pod), reloads);
 
     post_plugins(&pod, &[]);
     until("the leftover to go", || {
-        cluster.files(&pod, "golden").is_empty().then_some(())
+        cluster
+            .plugin_files(&pod, "golden")
+            .is_empty()
+            .then_some(())
     });
     until_ready(&pod);
 }
@@ -288,7 +291,7 @@ fn a_pod_gets_the_plugin_back_if_it_is_posted_during_the_reload() {
     during_reload(&pod, || post_plugins(&pod, &[limits_object()]));
     wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
     until_ready(&pod);
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 
     post_plugins(&pod, &[]);
     assert_ends_as(&cluster, &id, "Succeeded");
@@ -297,7 +300,7 @@ fn a_pod_gets_the_plugin_back_if_it_is_posted_during_the_reload() {
 #[test]
 fn an_aborted_install_waits_for_the_objects() {
     let cluster = start_pods(2, &[]);
-    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
     let id = start_install(
         &cluster,
         &plugin,
@@ -307,14 +310,14 @@ fn an_aborted_install_waits_for_the_objects() {
     let pod = cluster
         .nodes()
         .into_iter()
-        .find(|pod| cluster.directive(pod).contains("golden"))
+        .find(|pod| cluster.plugins_directive(pod).contains("golden"))
         .unwrap();
     post_plugins(&pod, &[limits_object()]);
-    let reloads = cluster.hups(&pod);
+    let reloads = cluster.sighup_count(&pod);
 
     cluster.kctl(&["operation", "abort", &id, "--detach"]).ok();
     wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
-    assert_eq!(cluster.hups(&pod), reloads);
+    assert_eq!(cluster.sighup_count(&pod), reloads);
 
     post_plugins(&pod, &[]);
     assert_ends_as(&cluster, &id, "Aborted");
@@ -331,28 +334,28 @@ fn the_rollback_of_a_failed_reload_waits_for_the_objects() {
     // The controller's retry succeeds before the agent sees that the reload failed.
     let id = start_install(
         &cluster,
-        &plugins::poisonable(cluster.temp(), "golden", "1.0.0"),
+        &plugins::broken_on_poisoned_node(cluster.temp(), "golden", "1.0.0"),
         &[],
     );
-    during_reload(&pod, || hold(&pod["agent_pid"]));
+    during_reload(&pod, || freeze(&pod["agent_pid"]));
     post_plugins(&pod, &[limits_object()]);
-    let reloads = cluster.hups(&pod);
+    let reloads = cluster.sighup_count(&pod);
     signal(&pod["agent_pid"], "CONT");
 
     wait_for_reason(&cluster, &id, "IN_USE_NOT_ENABLED", DELETE_PLUGIN);
-    assert_eq!(cluster.hups(&pod), reloads);
-    assert!(cluster.directive(&pod).contains("golden"));
+    assert_eq!(cluster.sighup_count(&pod), reloads);
+    assert!(cluster.plugins_directive(&pod).contains("golden"));
 
     post_plugins(&pod, &[]);
     assert_ends_as(&cluster, &id, "Failed");
-    assert!(!cluster.directive(&pod).contains("golden"));
+    assert!(!cluster.plugins_directive(&pod).contains("golden"));
     until_ready(&pod);
 }
 
 #[test]
 fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
     let cluster = start_pods(2, &[]);
-    let good = |version| plugins::good(cluster.temp(), "golden", version);
+    let good = |version| plugins::working(cluster.temp(), "golden", version);
     // The bake outlasts the 10 seconds for which a node may be unready.
     let id = start_install(
         &cluster,
@@ -387,7 +390,7 @@ fn only_a_pod_that_never_had_a_configuration_may_be_unready() {
         &good("2.0.0"),
         &["--waves", "1,100%", "--bake", "1h"],
     );
-    let operation = cluster.wait_ended(&id);
+    let operation = cluster.wait_until_ended(&id);
     assert_eq!(operation["phase"], "Failed", "{operation:#}");
     assert_eq!(operation["error"]["code"], "NOT_READY", "{operation:#}");
 }
@@ -411,8 +414,8 @@ fn posted_configurations_can_be_listed_but_not_changed() {
     for command in [&set[..], &["group", "set", "--own-config"]] {
         let output = cluster.kctl(command);
         assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-        assert!(output.err.contains("CONFIG_UNSUPPORTED"), "{output:?}");
-        assert!(output.err.contains("KongPlugin"), "{output:?}");
+        assert!(output.stderr.contains("CONFIG_UNSUPPORTED"), "{output:?}");
+        assert!(output.stderr.contains("KongPlugin"), "{output:?}");
     }
     assert_contains(&cluster.kctl(&["config", "list"]).ok(), "golden");
 }
@@ -426,8 +429,8 @@ fn kctl_leaves_the_controllers_entities_in_a_database_alone() {
     let entities = || cluster.entities(&node, "golden").unwrap();
     let url = format!(
         "{}/plugins/{}",
-        text(&node, "admin"),
-        text(&entities()[0], "id")
+        str_field(&node, "admin"),
+        str_field(&entities()[0], "id")
     );
 
     // Tag the entity as the controller would.

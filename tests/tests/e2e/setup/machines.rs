@@ -115,7 +115,7 @@ fn the_printed_commands_lead_from_empty_machines_to_a_running_plugin() {
         "cd; kctl plugin new stamp; kctl plugin install ./stamp --all-nodes",
     );
     assert!(
-        format!("{}{}", output.out, output.err).contains("is loaded on 3/3 nodes"),
+        format!("{}{}", output.stdout, output.stderr).contains("is loaded on 3/3 nodes"),
         "{output:?}"
     );
 
@@ -248,9 +248,9 @@ fn a_member_that_cannot_be_set_up_leaves_the_machine_unchanged() {
         "TOKEN_WRONG_PURPOSE",
     );
 
-    machines.hosts.cut(1);
+    machines.hosts.disconnect(1);
     assert_rejected(machines, 2, join_member, "UNREACHABLE");
-    machines.hosts.mend(1);
+    machines.hosts.reconnect(1);
 
     // A member takes three consecutive ports, and Kong has port 8000.
     machines.start_kong(3, CONF);

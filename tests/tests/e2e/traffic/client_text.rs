@@ -17,7 +17,7 @@ const FORGED_LOG_LINES: &str = "a, client: ::1\n\
 fn send_forged_request(url: &str) -> Option<u16> {
     let mut url = reqwest::Url::parse(url).unwrap();
     url.query_pairs_mut().append_pair("user", FORGED_LOG_LINES);
-    let client = kctl_net::http::direct().build().unwrap();
+    let client = kctl_net::http::direct_client().build().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -37,7 +37,7 @@ fn clients_neither_fail_a_good_release_nor_hide_a_bad_one() {
     let logging_code =
         access_phase("kong.log.warn('unknown user ', kong.request.get_query_arg('user'))");
     let route = LiveRoute::start(1, &logging_code);
-    let clients = Clients::sending(&route.cluster.nodes(), send_forged_request);
+    let clients = Clients::start_with(&route.cluster.nodes(), send_forged_request);
     until("the first requests", || {
         (clients.fewest_requests() >= 50).then_some(())
     });
@@ -51,5 +51,8 @@ fn clients_neither_fail_a_good_release_nor_hide_a_bad_one() {
     let throwing_code =
         "function Handler:log() error('bad ' .. kong.request.get_header('referer')) end";
     install(&route.cluster, "1.2.0", throwing_code, &[]).fails_with("PLUGIN_THROWS");
-    assert_eq!(route.cluster.loaded_on("moody"), [Some("1.1.0".to_owned())]);
+    assert_eq!(
+        route.cluster.loaded_versions("moody"),
+        [Some("1.1.0".to_owned())]
+    );
 }

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use kctl_tests::cluster::Cluster;
-use kctl_tests::lone::LoneKong;
+use kctl_tests::kong_nodes::{str_field, wait_until_served};
+use kctl_tests::local_kong::LocalKong;
 use kctl_tests::relay::Relay;
-use kctl_tests::shapes::{text, until_served};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ impl Database {
         let (relay, cluster) = match server {
             Ok(server) => {
                 let mut url = reqwest::Url::parse(&server).unwrap();
-                let relay = Relay::to(&format!(
+                let relay = Relay::start(&format!(
                     "{}:{}",
                     url.host_str().unwrap(),
                     url.port().unwrap_or(5432)
@@ -57,13 +57,13 @@ impl Database {
     }
 
     fn disconnect(&self) {
-        self.relay.iter().for_each(Relay::cut);
+        self.relay.iter().for_each(Relay::disconnect);
         fs::rename(&self.directory, &self.moved_directory).unwrap();
     }
 
     fn reconnect(&self) {
         fs::rename(&self.moved_directory, &self.directory).unwrap();
-        self.relay.iter().for_each(Relay::mend);
+        self.relay.iter().for_each(Relay::reconnect);
     }
 
     /// A handler that throws during an outage, like one that looks up credentials.
@@ -77,7 +77,7 @@ impl Database {
 
 fn start_install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> String {
     install(cluster, version, code, &[flags, &["--detach"]].concat()).ok();
-    text(&cluster.newest_operation(), "id").to_owned()
+    str_field(&cluster.newest_operation(), "id").to_owned()
 }
 
 fn codes(problems: &Value) -> Vec<&str> {
@@ -85,7 +85,7 @@ fn codes(problems: &Value) -> Vec<&str> {
         .as_array()
         .unwrap()
         .iter()
-        .map(|problem| text(problem, "code"))
+        .map(|problem| str_field(problem, "code"))
         .collect()
 }
 
@@ -101,10 +101,10 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
         &database.dependent_code(),
         &["--bake", "1h"],
     );
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
 
     database.disconnect();
-    cluster.waits_for(&id, OUTAGE);
+    cluster.wait_for_reason(&id, OUTAGE);
     let before = clients.fewest_requests();
     until("requests during the outage", || {
         (clients.fewest_requests() > before + 100).then_some(())
@@ -116,16 +116,16 @@ fn a_bake_under_traffic_waits_and_blames_no_plugin() {
     assert_eq!(codes(&cluster.json(&["status"])["attention"]), [OUTAGE]);
 
     let doctor = cluster.kctl(&["doctor"]);
-    assert!(doctor.out.contains("Postgres at"), "{doctor:?}");
-    assert!(!doctor.out.contains(PLUGIN), "{doctor:?}");
+    assert!(doctor.stdout.contains("Postgres at"), "{doctor:?}");
+    assert!(!doctor.stdout.contains(PLUGIN), "{doctor:?}");
     cluster
         .kctl(&["config", "set", PLUGIN, "header=x-other", "-y"])
         .fails_with(OUTAGE);
 
     database.reconnect();
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
     cluster.promote(&id);
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
 }
 
 #[test]
@@ -138,43 +138,46 @@ fn a_bad_upgrade_a_rollback_and_a_removal_continue_after_an_outage() {
     // An upgrade waits for the database, and is then judged as usual.
     database.disconnect();
     let id = start_install(cluster, "1.1.0", &access_phase("error('boom')"), &[]);
-    cluster.waits_for(&id, OUTAGE);
+    cluster.wait_for_reason(&id, OUTAGE);
     database.reconnect();
-    assert_eq!(cluster.wait_ended(&id)["error"]["code"], "PLUGIN_THROWS");
+    assert_eq!(
+        cluster.wait_until_ended(&id)["error"]["code"],
+        "PLUGIN_THROWS"
+    );
 
     // A rollback waits and continues.
     let id = start_install(cluster, "1.2.0", "", &["--bake", "1h"]);
-    cluster.waits_for(&id, "BAKING");
+    cluster.wait_for_reason(&id, "BAKING");
     database.disconnect();
     cluster.kctl(&["operation", "abort", &id, "--detach"]).ok();
-    cluster.waits_for(&id, OUTAGE);
+    cluster.wait_for_reason(&id, OUTAGE);
     database.reconnect();
-    cluster.wait_ended(&id);
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    cluster.wait_until_ended(&id);
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 
     // So does a removal.
     database.disconnect();
     cluster
         .kctl(&["plugin", "remove", PLUGIN, "--all-nodes", "-y", "--detach"])
         .ok();
-    let id = text(&cluster.newest_operation(), "id").to_owned();
-    cluster.waits_for(&id, OUTAGE);
+    let id = str_field(&cluster.newest_operation(), "id").to_owned();
+    cluster.wait_for_reason(&id, OUTAGE);
     database.reconnect();
-    assert_eq!(cluster.wait_ended(&id)["phase"], "Succeeded");
+    assert_eq!(cluster.wait_until_ended(&id)["phase"], "Succeeded");
 }
 
 #[test]
 fn a_local_install_fails_at_its_deadline_and_names_the_database() {
     let (database, cluster) = Database::start_with_cluster(1);
-    let kong = LoneKong::of(cluster);
-    kong.install(&plugins::good(kong.temp(), PLUGIN, "1.0.0"))
+    let kong = LocalKong::from_cluster(cluster);
+    kong.install(&plugins::working(kong.temp(), PLUGIN, "1.0.0"))
         .ok();
 
     database.disconnect();
     assert_eq!(codes(&kong.json(&["status"])["attention"]), [OUTAGE]);
-    let doctor: Value = serde_json::from_str(&kong.kctl(&["doctor", "-o", "json"]).out).unwrap();
+    let doctor: Value = serde_json::from_str(&kong.kctl(&["doctor", "-o", "json"]).stdout).unwrap();
     assert_eq!(codes(&doctor["findings"])[0], OUTAGE);
-    let upgrade = plugins::good(kong.temp(), PLUGIN, "1.1.0");
+    let upgrade = plugins::working(kong.temp(), PLUGIN, "1.1.0");
     kong.kctl(&[
         "plugin",
         "install",

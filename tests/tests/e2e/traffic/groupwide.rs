@@ -2,8 +2,8 @@
 //! removal, reaches all nodes at once. kctl watches afterwards, and undoes a harmful change.
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::kong_nodes::{attach, restart_with_settings, wait_until_served};
 use kctl_tests::plugins;
-use kctl_tests::shapes::{attach, reshape, until_served};
 
 use super::{LiveRoute, PLUGIN, access_phase, install, start_clients, until_all_answer};
 use crate::fixtures::exit_code;
@@ -51,7 +51,7 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     let LiveRoute { cluster, .. } = &start_with_managed_config(2);
     // The attempts follow each other so closely that the agent reports their errors as one series.
     for node in cluster.nodes() {
-        reshape(
+        restart_with_settings(
             &node,
             &[
                 ("db_update_frequency", "1.5"),
@@ -70,8 +70,8 @@ fn a_configuration_that_throws_or_fails_requests_is_undone() {
     ] {
         let output = set_header(cluster, header, &[]);
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-        assert!(output.err.contains("↺ Undone"), "{output:?}");
-        assert!(output.err.contains(code), "{output:?}");
+        assert!(output.stderr.contains("↺ Undone"), "{output:?}");
+        assert!(output.stderr.contains(code), "{output:?}");
         assert_eq!(
             cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap()[0]["config"]["header"],
             "x-tried"
@@ -143,7 +143,9 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
     let removal = cluster.remove(PLUGIN);
     assert_eq!(removal.code, exit_code::OPERATION_FAILED, "{removal:?}");
     assert!(
-        removal.err.contains("without moody, needy began to throw"),
+        removal
+            .stderr
+            .contains("without moody, needy began to throw"),
         "{removal:?}"
     );
     assert_eq!(cluster.newest_operation()["phase"], "Compensated");
@@ -151,7 +153,7 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
         cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap().len(),
         1
     );
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
     kctl_tests::until("the errors to end", || {
         super::find_problem(cluster, "PLUGIN_THROWS")
             .is_none()

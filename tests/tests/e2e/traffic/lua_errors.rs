@@ -6,7 +6,9 @@ use std::path::Path;
 
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::shapes::{attach, reshape, text, until_served, use_on_route};
+use kctl_tests::kong_nodes::{
+    attach, restart_with_settings, str_field, use_on_route, wait_until_served,
+};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -24,7 +26,7 @@ fn start_without_requests(nodes: usize) -> Cluster {
     let first = install(&cluster, "1.0.0", "", &[]);
     assert!(
         first
-            .out
+            .stdout
             .contains("no traffic seen (the plugin has no configurations)"),
         "{first:?}"
     );
@@ -35,7 +37,7 @@ fn start_without_requests(nodes: usize) -> Cluster {
 /// Like [`start_without_requests`], once every proxy serves the route.
 fn start_serving(nodes: usize) -> Cluster {
     let cluster = start_without_requests(nodes);
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
     cluster
 }
 
@@ -53,12 +55,13 @@ fn wait_for_errors_on(cluster: &Cluster, nodes: usize) -> Value {
 fn a_release_that_throws_stops_at_the_node_with_traffic() {
     // Send no request to the other nodes: even one would make them count as having traffic.
     let cluster = start_without_requests(3);
-    until_served(&cluster.nodes()[2..], Some("1.0.0"));
+    wait_until_served(&cluster.nodes()[2..], Some("1.0.0"));
     let _clients = start_clients(&cluster.nodes()[2..]);
     until("the node with traffic to come first", || {
-        let plan: Value =
-            serde_json::from_str(&install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).out)
-                .ok()?;
+        let plan: Value = serde_json::from_str(
+            &install(&cluster, "1.1.0", "", &["--dry-run", "-o", "json"]).stdout,
+        )
+        .ok()?;
         // Step 2 is the first wave that enables the release.
         (plan["steps"][2]["nodes"][0]["node"] == cluster.nodes()[2]["id"]).then_some(())
     });
@@ -79,10 +82,13 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
             exit_code::OPERATION_FAILED,
             "{code}: {output:?}"
         );
-        assert!(output.err.contains("PLUGIN_THROWS"), "{code}: {output:?}");
-        assert!(output.err.contains(LUA_ERROR), "{code}: {output:?}");
+        assert!(
+            output.stderr.contains("PLUGIN_THROWS"),
+            "{code}: {output:?}"
+        );
+        assert!(output.stderr.contains(LUA_ERROR), "{code}: {output:?}");
         // The clients' URLs contain this secret.
-        assert!(!output.err.contains("opensesame"), "{output:?}");
+        assert!(!output.stderr.contains("opensesame"), "{output:?}");
     }
 
     // Only the canary reloaded: twice for each release.
@@ -92,7 +98,8 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     );
 
     let canary = &cluster.nodes()[2];
-    let log = fs::read_to_string(Path::new(text(canary, "prefix")).join("logs/error.log")).unwrap();
+    let log =
+        fs::read_to_string(Path::new(str_field(canary, "prefix")).join("logs/error.log")).unwrap();
     let signals_from_agent = log
         .matches(&format!("(SIGHUP) received from {},", canary["agent_pid"]))
         .count();
@@ -101,7 +108,7 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
         1 + 2 * faulty_handlers.len(),
         "no install and no rollback waits for `kong reload`"
     );
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
     assert_eq!(throwing_problem(&cluster), None);
 }
 
@@ -125,24 +132,27 @@ fn only_new_errors_of_the_plugin_itself_count() {
     let logs_caught_error = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
     let output = install(&cluster, "1.1.0", logs_caught_error, &["--bake", "1s"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains(" requests, no errors; "), "{output:?}");
-    assert!(output.out.contains("no bake"), "{output:?}");
+    assert!(
+        output.stdout.contains(" requests, no errors; "),
+        "{output:?}"
+    );
+    assert!(output.stdout.contains("no bake"), "{output:?}");
 
     // Nor does an error that the former release had too, even on another line.
     let output = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains("not checked"), "{output:?}");
+    assert!(output.stdout.contains("not checked"), "{output:?}");
     wait_for_status(&cluster, LUA_ERROR);
     let output = install(&cluster, "1.3.0", &format!("\n\n{THROWS}"), &[]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("that the former release had too"),
+        output.stdout.contains("that the former release had too"),
         "{output:?}"
     );
 
     let fix = install(&cluster, "1.4.0", "", &[]);
     assert_eq!(fix.code, 0, "{fix:?}");
-    assert!(fix.out.contains(" requests, no errors"), "{fix:?}");
+    assert!(fix.stdout.contains(" requests, no errors"), "{fix:?}");
 }
 
 #[test]
@@ -158,15 +168,15 @@ fn later_errors_show_with_the_command_that_ends_them() {
             .ok()
     };
     set("header=x-tried");
-    let _clients = Clients::of(&cluster.nodes());
+    let _clients = Clients::start(&cluster.nodes());
 
     // Checks that the status suggests this command, and that running it ends the errors.
     let run_fix = |expected: &str| {
         assert_eq!(wait_for_errors_on(&cluster, 3)["fix"], expected);
         let doctor = cluster.kctl(&["doctor"]);
         assert_ne!(doctor.code, 0, "{doctor:?}");
-        assert!(doctor.out.contains(LUA_ERROR), "{doctor:?}");
-        assert!(!doctor.out.contains("healthy"), "{doctor:?}");
+        assert!(doctor.stdout.contains(LUA_ERROR), "{doctor:?}");
+        assert!(!doctor.stdout.contains("healthy"), "{doctor:?}");
 
         cluster
             .kctl(
@@ -183,7 +193,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
     };
 
     // Kong goes on writing to a rotated log until it is told to reopen it.
-    let log = Path::new(text(&cluster.nodes()[0], "prefix")).join("logs/error.log");
+    let log = Path::new(str_field(&cluster.nodes()[0], "prefix")).join("logs/error.log");
     fs::rename(&log, log.with_extension("1")).unwrap();
     fs::write(&log, "").unwrap();
     set("header=x-bad");
@@ -219,13 +229,13 @@ fn probes_check_a_quiet_route() {
     // The probe needs its host and its header to pass, and the header's value is never shown.
     let output = install(&cluster, "1.1.0", guard, &probe[..2]);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains("PROBE_FAILED"), "{output:?}");
-    assert!(output.err.contains("got status 401"), "{output:?}");
+    assert!(output.stderr.contains("PROBE_FAILED"), "{output:?}");
+    assert!(output.stderr.contains("got status 401"), "{output:?}");
 
     let output = install(&cluster, "1.1.0", guard, &probe);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.out.contains("no traffic seen; 2 probes passed"),
+        output.stdout.contains("no traffic seen; 2 probes passed"),
         "{output:?}"
     );
     assert!(
@@ -244,25 +254,25 @@ fn probes_check_a_quiet_route() {
         &["--probe", "GET /r", "--probe-status", "502"],
     );
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
-    assert!(output.err.contains(LUA_ERROR), "{output:?}");
+    assert!(output.stderr.contains(LUA_ERROR), "{output:?}");
 }
 
 #[test]
 fn the_result_claims_no_errors_only_if_the_error_log_is_readable() {
     let cluster = start_serving(1);
     let node = &cluster.nodes()[0];
-    reshape(node, &[("proxy_access_log", "off")]);
+    restart_with_settings(node, &[("proxy_access_log", "off")]);
     let _clients = start_clients(&cluster.nodes());
     let output = install(&cluster, "1.1.0", "", &[]);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.out.contains(" requests, no errors"), "{output:?}");
+    assert!(output.stdout.contains(" requests, no errors"), "{output:?}");
 
-    reshape(node, &[("proxy_error_log", "/dev/null")]);
+    restart_with_settings(node, &[("proxy_error_log", "/dev/null")]);
     let output = install(&cluster, "1.2.0", THROWS, &[]);
     assert!(
-        output.out.contains("cannot read the error log"),
+        output.stdout.contains("cannot read the error log"),
         "{output:?}"
     );
-    assert!(!output.out.contains("no errors"), "{output:?}");
-    assert_contains(&cluster.kctl(&["status"]).out, "ERROR_LOG_UNREADABLE");
+    assert!(!output.stdout.contains("no errors"), "{output:?}");
+    assert_contains(&cluster.kctl(&["status"]).stdout, "ERROR_LOG_UNREADABLE");
 }

@@ -5,7 +5,7 @@ use std::fs;
 
 use kctl_tests::cluster::{KctlOutput, request};
 use kctl_tests::container::Pod;
-use kctl_tests::shapes::{reshape, text, until_served};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field, wait_until_served};
 use kctl_tests::until;
 use serde_json::json;
 
@@ -25,7 +25,7 @@ const LONG_BAKE: [&str; 3] = ["--no-lint", "--bake", "10m"];
 #[track_caller]
 fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
     let summary = output
-        .err
+        .stderr
         .lines()
         .find(|line| line.starts_with(['↺', '✖']))
         .unwrap_or_default();
@@ -33,11 +33,11 @@ fn assert_rolled_back(output: &KctlOutput, expected_parts: &[&str]) {
     assert!(summary.contains("Rolled back"), "{output:?}");
     assert!(summary.contains("run moody 1.0.0"), "{output:?}");
     for part in expected_parts {
-        assert!(output.err.contains(part), "{part}: {output:?}");
+        assert!(output.stderr.contains(part), "{part}: {output:?}");
     }
 
     // The clients' URLs contain this secret.
-    assert!(!output.err.contains("opensesame"), "{output:?}");
+    assert!(!output.stderr.contains("opensesame"), "{output:?}");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
     let pod = Pod::new(cluster, "pod");
     let _container = pod.start(cluster);
     let nodes = [cluster.nodes()[0].clone(), pod.node.clone()];
-    until_served(&nodes[..1], Some("1.0.0"));
+    wait_until_served(&nodes[..1], Some("1.0.0"));
     let _clients = start_clients(&nodes);
 
     assert_rolled_back(
@@ -110,7 +110,7 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
     );
     for node in &nodes {
         let fifo = std::process::Command::new("mkfifo")
-            .arg(format!("{}/never", text(node, "prefix")))
+            .arg(format!("{}/never", str_field(node, "prefix")))
             .status();
         assert!(fifo.unwrap().success());
     }
@@ -125,7 +125,7 @@ fn a_release_that_slows_or_blocks_the_workers_is_rolled_back() {
 fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
     let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     let mut pod = Pod::new(cluster, "pod");
-    pod.set("KONG_PROXY_ACCESS_LOG", "/dev/stdout");
+    pod.set_variable("KONG_PROXY_ACCESS_LOG", "/dev/stdout");
     let _container = pod.start(cluster);
     let _clients = start_clients(std::slice::from_ref(&pod.node));
 
@@ -139,7 +139,7 @@ fn a_pod_is_judged_by_the_access_log_on_its_standard_output() {
 fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     let LiveRoute { cluster, .. } = &LiveRoute::start(1, "");
     let node = &cluster.nodes()[0];
-    reshape(node, &[("proxy_access_log", "off")]);
+    restart_with_settings(node, &[("proxy_access_log", "off")]);
     let _clients = start_clients(&cluster.nodes());
     let stdout = install(cluster, "1.0.1", "", &[]).ok();
     assert!(
@@ -151,7 +151,7 @@ fn without_an_access_log_the_status_codes_come_from_the_prometheus_plugin() {
     assert_eq!(
         request(
             reqwest::Method::POST,
-            &format!("{}/plugins", text(node, "admin")),
+            &format!("{}/plugins", str_field(node, "admin")),
             Some(body)
         )
         .unwrap()
@@ -184,7 +184,7 @@ fn a_paused_canary_shows_its_evidence_and_outlasts_an_outage_of_the_upstream() {
     )
     .ok();
     let id = id.trim();
-    cluster.waits_for(id, "BAKING");
+    cluster.wait_for_reason(id, "BAKING");
 
     // The errors hit the canary and the unchanged nodes alike, so the rollout goes on.
     route.set_upstream_status(503);
@@ -244,9 +244,9 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
         fs::remove_file(cluster.temp().join(marker)).unwrap();
     }
 
-    let conf = text(&cluster.nodes()[0], "conf").to_owned();
+    let conf = str_field(&cluster.nodes()[0], "conf").to_owned();
     assert_contains(
-        &cluster.kctl(&["doctor", "--local", "--conf", &conf]).out,
+        &cluster.kctl(&["doctor", "--local", "--conf", &conf]).stdout,
         "WORKERS_CRASH",
     );
 

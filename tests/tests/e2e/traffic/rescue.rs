@@ -6,9 +6,9 @@
 use std::fs;
 
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, KctlOutput, header};
+use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header};
+use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::process::kill;
-use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -32,7 +32,7 @@ fn install_throwing(cluster: &Cluster, flags: &[&str]) {
 
 /// Sends traffic until kctl has seen the harm.
 fn send_traffic_until_errors(cluster: &Cluster) -> Clients {
-    let clients = Clients::of(&cluster.nodes());
+    let clients = Clients::start(&cluster.nodes());
     until("the harm to show", || {
         find_problem(cluster, "PLUGIN_THROWS")
     });
@@ -40,7 +40,7 @@ fn send_traffic_until_errors(cluster: &Cluster) -> Clients {
 }
 
 fn served_version(node: &Value) -> String {
-    header(node, "/r", "x-tried").unwrap_or_default()
+    proxy_header(node, "/r", "x-tried").unwrap_or_default()
 }
 
 #[test]
@@ -66,11 +66,13 @@ fn an_undo_passes_a_closed_window_and_a_lost_node_but_not_a_hold() {
     let output = undo(cluster);
     assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
     assert!(
-        output.err.contains("excused kong-1: it is held"),
+        output.stderr.contains("excused kong-1: it is held"),
         "{output:?}"
     );
     assert!(
-        output.err.contains("excused kong-2: it cannot be reached"),
+        output
+            .stderr
+            .contains("excused kong-2: it cannot be reached"),
         "{output:?}"
     );
     assert_eq!(
@@ -89,7 +91,7 @@ fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
     let LiveRoute { cluster, .. } = &LiveRoute::start(2, "");
     install(cluster, "1.1.0", "", &[]).ok();
     install_throwing(cluster, &["--pause-after", "canary", "--detach"]);
-    cluster.waits_for(PLUGIN, "CANARY_PAUSED");
+    cluster.wait_for_reason(PLUGIN, "CANARY_PAUSED");
 
     // Without evidence of harm, the undo only suggests the abort.
     undo(cluster).fails_with("kctl operation abort");
@@ -113,7 +115,7 @@ fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
         &["--pause-after", "canary", "--detach"],
     )
     .ok();
-    cluster.waits_for(PLUGIN, "CANARY_PAUSED");
+    cluster.wait_for_reason(PLUGIN, "CANARY_PAUSED");
     let _clients = send_traffic_until_errors(cluster);
 
     // An invalid undo aborts nothing.
@@ -133,7 +135,7 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, "1.0.0", "", &[]).ok();
     // Release 2.0.0 adds a required secret field.
-    let release_with_token = plugins::good(cluster.temp(), PLUGIN, "2.0.0");
+    let release_with_token = plugins::working(cluster.temp(), PLUGIN, "2.0.0");
     let token_field =
         "{ token = { type = 'string', required = true, referenceable = true } }, { header =";
     let schema = plugins::SCHEMA
@@ -153,7 +155,7 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
     let output = undo(&cluster);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(
-        output.err.contains("route r: config.token = \"****\""),
+        output.stderr.contains("route r: config.token = \"****\""),
         "{output:?}"
     );
     assert!(
@@ -162,7 +164,7 @@ fn a_required_secret_is_masked_when_it_is_dropped_and_returns_with_its_field() {
             .to_string()
             .contains("opensesame")
     );
-    assert_contains(&set("heder=null").out, "CONFIG_FIELD_UNKNOWN");
+    assert_contains(&set("heder=null").stdout, "CONFIG_FIELD_UNKNOWN");
     set("header=x-other").ok();
 
     // Undoing the undo restores the value, and keeps the change that was made meanwhile.

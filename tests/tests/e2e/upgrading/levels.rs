@@ -19,8 +19,8 @@ use kctl_shared::proto::agent::{
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::daemon::{Daemon, MemberFile, Workstation};
-use kctl_tests::members::Members;
 use kctl_tests::process::stop;
+use kctl_tests::raft_members::Members;
 use kctl_tests::wait::deadline;
 use kctl_tests::web::block_on;
 use kctl_tests::{Cluster, until};
@@ -159,7 +159,7 @@ fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
 #[tokio::test]
 async fn a_log_of_a_later_build_is_rejected_without_the_mark() {
     let temp = tempfile::tempdir().unwrap();
-    let mut members = Members::at(temp.path(), &Members::free_addresses(1), 1_000);
+    let mut members = Members::new(temp.path(), &Members::free_addresses(1), 1_000);
     members.start_all().await.unwrap();
     let raise = vec![state::Command::RaiseFeatureLevel {
         level: FUTURE_LEVEL,

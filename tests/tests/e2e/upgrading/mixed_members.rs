@@ -64,7 +64,7 @@ fn catch_up_by_snapshot(cluster: &Cluster, kctl: &Path, id: u64) -> Daemon {
     let reasons = write_holds(cluster, &format!("without {id}"), HOLDS_BEYOND_THE_LOG);
     let sender = cluster.leader_id();
     let member = start_member(cluster, kctl, id);
-    member.until_said("Done install complete snapshot");
+    member.wait_for_log("Done install complete snapshot");
     assert_ne!(
         sender == NEW_MEMBER,
         id == NEW_MEMBER,
@@ -80,7 +80,7 @@ fn two_releases_exchange_snapshots_and_leadership_without_losing_a_write() {
     let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
-    let cluster = Cluster::start_of(&released_kctl, 3, 1, &["--no-restart"]);
+    let cluster = Cluster::start_with_binary(&released_kctl, 3, 1, &["--no-restart"]);
 
     // An old leader sends its snapshot to the new member, which then leads.
     make_leader(&cluster, OLD_MEMBER);

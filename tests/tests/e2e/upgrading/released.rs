@@ -22,7 +22,7 @@ use kctl_control_plane::state::ClusterState;
 use kctl_control_plane::vault::Vault;
 use kctl_control_plane::views::ViewSources;
 use kctl_net::network::{Io, IoFuture, Listener, Network, dialer};
-use kctl_net::tls::{Alpn, Authority, Keys, LIFETIME, Material, Token, new_key};
+use kctl_net::tls::{Alpn, Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_node_agent::gateway::adapter_state::AdapterState;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::certificate::Subject;
@@ -124,7 +124,12 @@ impl InMemoryNetwork {
         let authority = Authority::new(None).unwrap();
         let (key, request) = new_key().unwrap();
         let chain = authority
-            .issue(&Subject::Member(1).into(), &request, &[], LIFETIME)
+            .issue(
+                &Subject::Member(1).into(),
+                &request,
+                &[],
+                CERTIFICATE_LIFETIME,
+            )
             .unwrap();
         let material = Material {
             chain,
@@ -307,7 +312,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
         vault.check().await.unwrap();
 
         let saved = vault
-            .open("default/gamma", state.saved_entities().first().unwrap())
+            .load_and_unseal("default/gamma", state.saved_entities().first().unwrap())
             .await
             .unwrap();
         assert_eq!(
@@ -321,7 +326,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
 
         for revision in &state.groups.values().next().unwrap().configs.revisions {
             let set = vault
-                .open("default/configurations", &revision.set)
+                .load_and_unseal("default/configurations", &revision.set)
                 .await
                 .unwrap();
             let config_set: kctl_kong_config::exchange::ConfigSet =

@@ -10,9 +10,9 @@ use kctl_shared::level::Level;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
+use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::process::stop;
-use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, skip, until};
 
 struct Upgrade {
@@ -28,14 +28,14 @@ impl Upgrade {
     fn old_kctl(&self, command_line: &str) -> KctlOutput {
         let args: Vec<_> = command_line.split_whitespace().collect();
         self.cluster
-            .command_of(&self.released_kctl, &args)
+            .command_with_binary(&self.released_kctl, &args)
             .output()
             .unwrap()
             .into()
     }
 
     fn write_plugin(&self, name: &str) -> String {
-        plugins::good(self.cluster.temp(), name, "1.0.0")
+        plugins::working(self.cluster.temp(), name, "1.0.0")
             .display()
             .to_string()
     }
@@ -90,7 +90,7 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
-    let cluster = Cluster::start_of(&released_kctl, 3, 3, &["--no-restart"]);
+    let cluster = Cluster::start_with_binary(&released_kctl, 3, 3, &["--no-restart"]);
     let mut upgrade = Upgrade {
         new_processes: Vec::new(),
         cluster,
@@ -107,7 +107,7 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     // Builds below level 3 report none.
     let former_level = upgrade.level();
     let reports_level = former_level >= Level::THREE.0.into();
-    let _traffic = Clients::of(&upgrade.cluster.nodes());
+    let _traffic = Clients::start(&upgrade.cluster.nodes());
 
     // Start an install and a removal that pause after each wave, so that they span the upgrade.
     let wave_flags = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
@@ -147,7 +147,7 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         assert_eq!(output.code, 0, "{output:?}");
         assert!(
             output
-                .out
+                .stdout
                 .contains("not checked (a member runs an older kctl)"),
             "{output:?}"
         );
@@ -187,18 +187,18 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
 
     upgrade.promote(&operations);
     for id in &operations {
-        assert_eq!(upgrade.cluster.wait_ended(id)["phase"], "Succeeded");
+        assert_eq!(upgrade.cluster.wait_until_ended(id)["phase"], "Succeeded");
     }
     assert_eq!(
-        upgrade.cluster.loaded_on("coming"),
+        upgrade.cluster.loaded_versions("coming"),
         vec![Some("1.0.0".to_owned()); 3]
     );
-    assert_eq!(upgrade.cluster.loaded_on("going"), [None, None, None]);
+    assert_eq!(upgrade.cluster.loaded_versions("going"), [None, None, None]);
     assert!(
         upgrade
             .new_processes
             .iter()
-            .all(|daemon| !daemon.said().contains("SPEC_CONFLICT"))
+            .all(|daemon| !daemon.read_log().contains("SPEC_CONFLICT"))
     );
 
     // Each member has computed the chain of the audit log by itself.

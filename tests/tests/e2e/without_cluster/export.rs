@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, KctlOutput, header, kctl_binary};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::container::Pod;
-use kctl_tests::lone::path_with_kong;
+use kctl_tests::kong_nodes::{attach, use_on_route};
+use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::rocks::{TestRock, write_files};
-use kctl_tests::shapes::{attach, use_on_route};
 use kctl_tests::{plugins, until};
 
 use crate::fixtures::output::assert_contains;
@@ -78,7 +78,7 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
 
     // The installed releases only allow configuring the plugins. The pods get the exported ones.
     for name in ["one", "two"] {
-        cluster.install(&plugins::good(root, name, "0.1.0")).ok();
+        cluster.install(&plugins::working(root, name, "0.1.0")).ok();
         plugins::with_code(root, name, "1.0.0", code_with_library);
     }
     use_on_route(&cluster, "one");
@@ -87,7 +87,7 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
 
     let output = export(root, &search_path, "one-1.0.0 two-1.0.0 lib --to out");
     assert!(
-        output.err.contains("✔ loaded     in a scratch Kong"),
+        output.stderr.contains("✔ loaded     in a scratch Kong"),
         "{output:?}"
     );
     output.ok();
@@ -97,7 +97,7 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
     for is_literal in [false, true] {
         let mut pod = Pod::new(&cluster, &format!("pod-{is_literal}"));
         for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
-            pod.set(name, value);
+            pod.set_variable(name, value);
         }
         let source_env_file = if is_literal {
             ""
@@ -110,7 +110,10 @@ fn kong_serves_an_export_with_its_variables_from_a_shell_or_taken_literally() {
             &format!("{source_env_file} exec {} start", pod.kong()),
         ]));
         for name in ["x-one", "x-two"] {
-            assert_eq!(until(name, || header(&pod.node, "/r", name)), "shared");
+            assert_eq!(
+                until(name, || proxy_header(&pod.node, "/r", name)),
+                "shared"
+            );
         }
     }
 }
@@ -120,8 +123,8 @@ fn a_failed_export_leaves_the_former_one_unchanged() {
     let cluster = Cluster::start(1, 1);
     let root = cluster.temp();
     let search_path = path_with_kong(&cluster.nodes()[0]);
-    plugins::good(root, "good", "1.0.0");
-    plugins::good(root, "good", "2.0.0");
+    plugins::working(root, "good", "1.0.0");
+    plugins::working(root, "good", "2.0.0");
     plugins::with_code(
         root,
         "lazy",
@@ -162,8 +165,8 @@ fn a_failed_export_leaves_the_former_one_unchanged() {
         &search_path,
         "late-1.0.0-init --preflight parse --to out",
     );
-    assert!(output.err.contains("✔ parsed "), "{output:?}");
-    assert!(!output.err.contains("in a scratch Kong"), "{output:?}");
+    assert!(output.stderr.contains("✔ parsed "), "{output:?}");
+    assert!(!output.stderr.contains("in a scratch Kong"), "{output:?}");
     output.ok();
     assert_eq!(
         fs::read_dir(root.join("out/kong/plugins")).unwrap().count(),
@@ -206,7 +209,7 @@ fn installed_releases_are_exported_like_their_sources() {
     let root = cluster.temp();
     let search_path = path_with_kong(&cluster.nodes()[0]);
     let dict = Some("[nginx]\nnginx_http_lua_shared_dict = \"cache 1m\"\n");
-    let source = plugins::needs_dict(root, "cached", "1.0.0", "cache", dict);
+    let source = plugins::with_shared_dict(root, "cached", "1.0.0", "cache", dict);
     cluster
         .kctl(&[
             "plugin",

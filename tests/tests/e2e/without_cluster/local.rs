@@ -10,10 +10,12 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, KctlOutput, header};
-use kctl_tests::lone::{LoneKong, listeners, path_with_kong};
+use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header};
+use kctl_tests::kong_nodes::{
+    restart_with_settings, run_kong, str_field, use_on_route, wait_until_served,
+};
+use kctl_tests::local_kong::{LocalKong, listening_ports, path_with_kong};
 use kctl_tests::process::{signal, stop};
-use kctl_tests::shapes::{kong, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -25,8 +27,8 @@ const THROWS: &str = "function Handler:access(conf) return conf.limits.minute en
 const RESPONDS_500: &str = "function Handler:access() return kong.response.exit(500) end";
 
 /// A Kong whose route `/r` uses `moody` 1.0.0 with this code.
-fn start_with_plugin(code: &str) -> LoneKong {
-    let lone = LoneKong::start();
+fn start_with_plugin(code: &str) -> LocalKong {
+    let lone = LocalKong::start();
     lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code))
         .ok();
     use_on_route(&lone.cluster, "moody");
@@ -34,12 +36,12 @@ fn start_with_plugin(code: &str) -> LoneKong {
     lone
 }
 
-fn wait_for_version(lone: &LoneKong, version: Option<&str>) {
-    until_served(std::slice::from_ref(&lone.node), version);
+fn wait_for_version(lone: &LocalKong, version: Option<&str>) {
+    wait_until_served(std::slice::from_ref(&lone.node), version);
 }
 
-fn start_traffic(lone: &LoneKong) -> Clients {
-    let clients = Clients::of(std::slice::from_ref(&lone.node));
+fn start_traffic(lone: &LocalKong) -> Clients {
+    let clients = Clients::start(std::slice::from_ref(&lone.node));
     until("some traffic", || {
         (clients.fewest_requests() > 80).then_some(())
     });
@@ -47,7 +49,7 @@ fn start_traffic(lone: &LoneKong) -> Clients {
 }
 
 /// Starts a command, and returns once the embedded agent has logged `log_text` once more.
-fn spawn_until_logged(lone: &LoneKong, args: &[&str], log_text: &str, out: Stdio) -> Child {
+fn spawn_until_logged(lone: &LocalKong, args: &[&str], log_text: &str, out: Stdio) -> Child {
     let count = || {
         fs::read_to_string(lone.directory().join("state/log"))
             .unwrap_or_default()
@@ -66,7 +68,7 @@ fn spawn_until_logged(lone: &LoneKong, args: &[&str], log_text: &str, out: Stdio
 }
 
 /// Kills a command once it has logged `log_text`. Also checks that it listens on no port.
-fn kill_when_logged(lone: &LoneKong, args: &[&str], log_text: &str) {
+fn kill_when_logged(lone: &LocalKong, args: &[&str], log_text: &str) {
     // The stand-in can finish a change between two polls of the log. So give the command a full
     // standard output, on which it blocks before it can end.
     let (mut full_socket, _unread) = UnixStream::pair().unwrap();
@@ -75,7 +77,7 @@ fn kill_when_logged(lone: &LoneKong, args: &[&str], log_text: &str) {
     full_socket.set_nonblocking(false).unwrap();
 
     let mut child = spawn_until_logged(lone, args, log_text, OwnedFd::from(full_socket).into());
-    let ports = listeners(child.id());
+    let ports = listening_ports(child.id());
     child.kill().unwrap();
 
     let output = child.wait_with_output().unwrap();
@@ -87,7 +89,7 @@ fn kill_when_logged(lone: &LoneKong, args: &[&str], log_text: &str) {
     assert_eq!(ports, [0_u16; 0]);
 }
 
-fn revisions(lone: &LoneKong) -> Vec<Value> {
+fn revisions(lone: &LocalKong) -> Vec<Value> {
     lone.json(&["plugin", "history", "moody"])
         .as_array()
         .unwrap()
@@ -98,8 +100,8 @@ fn revisions(lone: &LoneKong) -> Vec<Value> {
 
 #[test]
 fn install_rollback_removal_and_undo_each_take_one_command() {
-    let lone = LoneKong::start();
-    let conf = fs::read_to_string(text(&lone.node, "conf")).unwrap();
+    let lone = LocalKong::start();
+    let conf = fs::read_to_string(str_field(&lone.node, "conf")).unwrap();
     let output = lone.install(&plugins::with_code(
         lone.temp(),
         "moody",
@@ -108,7 +110,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
     ));
     assert!(
         output
-            .err
+            .stderr
             .contains("Other nodes that share it need the same plugins"),
         "{output:?}"
     );
@@ -125,11 +127,11 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         let output = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
         assert_eq!(output.code, exit_code::OPERATION_FAILED, "{output:?}");
         assert!(
-            output.err.contains("kctl operation status --local "),
+            output.stderr.contains("kctl operation status --local "),
             "{output:?}"
         );
         output.fails_with(error_code);
-        assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+        assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
     }
     drop(clients);
 
@@ -138,7 +140,10 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
         stdout.contains("undo: kctl plugin undo moody --local\n"),
         "{stdout}"
     );
-    assert_eq!(fs::read_to_string(text(&lone.node, "conf")).unwrap(), conf);
+    assert_eq!(
+        fs::read_to_string(str_field(&lone.node, "conf")).unwrap(),
+        conf
+    );
     assert_eq!(lone.json(&["plugin", "list"]), serde_json::json!([]));
 
     lone.kctl(&["plugin", "undo", "moody"]).ok();
@@ -155,7 +160,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
     lone.kctl(&[
         "config",
         "adopt",
-        text(
+        str_field(
             &lone.cluster.entities(&lone.node, "moody").unwrap()[0],
             "id",
         ),
@@ -165,7 +170,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
 
     for log in ["logs/access.log", "logs/access.log", "off"] {
         if log == "off" {
-            reshape(&lone.node, &[("proxy_access_log", log)]);
+            restart_with_settings(&lone.node, &[("proxy_access_log", log)]);
         }
         let _clients = start_traffic(&lone);
         let output = lone.kctl(&[
@@ -180,7 +185,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
 
         // Without an access log there is no history, so kctl first measures a baseline.
         assert_eq!(
-            output.err.contains("measuring the traffic"),
+            output.stderr.contains("measuring the traffic"),
             log == "off",
             "{output:?}"
         );
@@ -191,7 +196,7 @@ fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
 
 #[test]
 fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
-    let lone = LoneKong::start();
+    let lone = LocalKong::start();
     let source = plugins::with_code(lone.temp(), "moody", "1.0.0", RESPONDS_200);
     kill_when_logged(
         &lone,
@@ -217,7 +222,7 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
         "changing the running Kong",
     );
     lone.kctl(&["status"]).ok();
-    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
     drop(clients);
 
     let remove = ["plugin", "remove", "moody", "--yes"];
@@ -246,21 +251,21 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
 
     signal(&child.id().into(), "INT");
     KctlOutput::from(child.wait_with_output().unwrap()).fails_with("↺ Rolled back");
-    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
 }
 
 #[test]
 fn drift_is_repaired_only_by_a_command_that_changes_something() {
-    let lone = LoneKong::start();
-    let source = plugins::good(lone.temp(), "moody", "1.0.0");
-    let conf = text(&lone.node, "conf");
-    let prefix = text(&lone.node, "prefix");
+    let lone = LocalKong::start();
+    let source = plugins::working(lone.temp(), "moody", "1.0.0");
+    let conf = str_field(&lone.node, "conf");
+    let prefix = str_field(&lone.node, "prefix");
     let original = fs::read(conf).unwrap();
     lone.install(&source).ok();
 
     // A person restores the original kong.conf. Neither `status` nor a dry run undoes that.
     fs::write(conf, &original).unwrap();
-    kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
+    run_kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
     until("Kong", || {
         (lone.json(&["status"])["nodes"][0]["ready"] == true).then_some(())
     });
@@ -271,15 +276,15 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
     lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"])
         .ok();
     assert_eq!(fs::read(conf).unwrap(), original);
-    assert_eq!(lone.loaded("moody"), None);
+    assert_eq!(lone.loaded_version("moody"), None);
 
     lone.install(&source).ok();
-    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
 
     // A hold stops a change. The only node cannot be excused, so kctl does not suggest that.
     lone.kctl(&["node", "hold", "local", "-m", "see kctl status"])
         .ok();
-    let upgrade = plugins::good(lone.temp(), "moody", "2.0.0");
+    let upgrade = plugins::working(lone.temp(), "moody", "2.0.0");
     let install = lone.kctl(&[
         "plugin",
         "install",
@@ -289,7 +294,7 @@ fn drift_is_repaired_only_by_a_command_that_changes_something() {
     ]);
     assert_eq!(install.code, exit_code::IN_PROGRESS, "{install:?}");
     let operation = lone.kctl(&["operation", "status", "moody"]).ok();
-    for output in [install.err, operation] {
+    for output in [install.stderr, operation] {
         assert_contains(
             &output,
             "(see kctl status); to continue: kctl node unhold --local local",
@@ -313,7 +318,7 @@ fn status_shows_errors_from_before_the_command() {
     assert!(!lone.kctl(&["status"]).ok().contains("PLUGIN_THROWS"));
 
     // One request fails while no command runs.
-    header(&lone.node, "/r", "x-tried");
+    proxy_header(&lone.node, "/r", "x-tried");
     let status = lone.kctl(&["status"]).ok();
     assert!(status.contains("PLUGIN_THROWS"), "{status}");
     assert!(
@@ -327,7 +332,7 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let cluster_node = cluster.node("kong-2");
     let directory = cluster.temp().join("second");
-    let source = plugins::good(cluster.temp(), "moody", "1.0.0");
+    let source = plugins::working(cluster.temp(), "moody", "1.0.0");
     cluster
         .kctl(&[
             "plugin",
@@ -337,11 +342,15 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
             "kong-2",
         ])
         .ok();
-    let lone = LoneKong::of(cluster);
+    let lone = LocalKong::from_cluster(cluster);
     let list = |node: &Value, directory: &std::path::Path| {
-        let mut command =
-            lone.cluster
-                .command(&["plugin", "list", "--local", "--conf", text(node, "conf")]);
+        let mut command = lone.cluster.command(&[
+            "plugin",
+            "list",
+            "--local",
+            "--conf",
+            str_field(node, "conf"),
+        ]);
         KctlOutput::from(
             command
                 .env("KCTL_LOCAL_DIR", directory)
@@ -374,16 +383,16 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 
 #[test]
 fn migrations_are_finished_before_the_command_ends() {
-    let lone = LoneKong::start();
-    let conf = text(&lone.node, "conf");
-    lone.install(&plugins::with_tables(
+    let lone = LocalKong::start();
+    let conf = str_field(&lone.node, "conf");
+    lone.install(&plugins::with_migrations(
         lone.temp(),
         "moody",
         "1.0.0",
         &[("000_base", false)],
     ))
     .ok();
-    lone.install(&plugins::with_tables(
+    lone.install(&plugins::with_migrations(
         lone.temp(),
         "moody",
         "2.0.0",
@@ -391,7 +400,7 @@ fn migrations_are_finished_before_the_command_ends() {
     ))
     .ok();
 
-    let migration_list = kong(&lone.node, &["migrations", "list", "-c", conf]);
+    let migration_list = run_kong(&lone.node, &["migrations", "list", "-c", conf]);
     assert!(migration_list.contains("001_more"), "{migration_list}");
     assert!(!migration_list.contains("Pending"), "{migration_list}");
     assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
@@ -399,8 +408,8 @@ fn migrations_are_finished_before_the_command_ends() {
 
 #[test]
 fn a_missing_member_or_agent_state_is_an_error_and_changes_nothing() {
-    let lone = LoneKong::start();
-    lone.install(&plugins::good(lone.temp(), "moody", "1.0.0"))
+    let lone = LocalKong::start();
+    lone.install(&plugins::working(lone.temp(), "moody", "1.0.0"))
         .ok();
     let aside = lone.temp().join("aside");
 
@@ -412,6 +421,6 @@ fn a_missing_member_or_agent_state_is_an_error_and_changes_nothing() {
         std::fs::rename(&aside, &half).unwrap();
     }
 
-    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    assert_eq!(lone.loaded_version("moody").as_deref(), Some("1.0.0"));
     lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
 }

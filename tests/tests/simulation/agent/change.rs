@@ -166,7 +166,7 @@ impl Process {
         for (plugin, grant) in &change.plugins {
             self.ledger
                 .attempts
-                .wait(plugin, *grant, failure.clone(), now);
+                .retry_later(plugin, *grant, failure.clone(), now);
         }
     }
 

@@ -250,7 +250,7 @@ fn check_purge(
     require("I1", operation.phase != Phase::RollingBack, || {
         format!("{node} deleted files of {plugin} although its removal was aborted")
     })?;
-    require("I1", operation.is_past_return(), || {
+    require("I1", operation.is_past_point_of_no_return(), || {
         format!("{node} deleted files of {plugin} before the unload barrier")
     })
 }
@@ -292,7 +292,7 @@ fn nodes_lacking_plugin<'a>(
     operation: &'a Operation,
     snapshot: &'a Snapshot<'_>,
 ) -> impl Iterator<Item = &'a NodeId> {
-    let dispatched = operation.touched(&[StepKind::Disable, StepKind::Enable]);
+    let dispatched = operation.dispatched_nodes(&[StepKind::Disable, StepKind::Enable]);
     snapshot
         .known_machines()
         .filter(|(_, machine)| machine.is_up && !machine.loaded.contains_key(&operation.plugin))

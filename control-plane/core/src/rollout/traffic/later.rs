@@ -4,12 +4,12 @@
 //! change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 
 use kctl_shared::codes::Code;
-use kctl_shared::evidence::duration;
+use kctl_shared::evidence::format_latency;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Growth, History};
+use kctl_shared::timeline::{History, MemoryGrowth};
 
 use super::node_traffic::NodeTraffic;
 use super::verdict::{self, Change, Harm};
@@ -50,7 +50,7 @@ pub fn find_harm(
 
     let mut harms = Vec::from_iter(find_crashes(&traffic, relevant_from, now));
     if traffic.is_fresh(now) {
-        if let Some(growth) = traffic.history.growth() {
+        if let Some(growth) = traffic.history.find_memory_growth() {
             harms.push(Failure::new(Code::MEMORY_GROWS, describe_growth(growth)));
         }
         harms.extend(find_rises(
@@ -85,12 +85,12 @@ pub(crate) fn find_last_revert(
     rolled_back_at.max(configs_undone_at)
 }
 
-pub(super) fn describe_growth(growth: Growth) -> String {
+pub(super) fn describe_growth(growth: MemoryGrowth) -> String {
     format!(
         "the workers' memory keeps growing: from {} to {} MiB in {}",
         growth.from / MIB,
         growth.to / MIB,
-        duration(growth.ms)
+        format_latency(growth.ms)
     )
 }
 

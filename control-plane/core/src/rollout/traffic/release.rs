@@ -70,7 +70,7 @@ impl<'a> ReleaseTraffic<'a> {
         let of_earlier_waves = group_nodes().filter(|node| {
             dispatches.contains_key(node)
                 && operation
-                    .current()
+                    .current_step()
                     .is_some_and(|step| !step.nodes.contains_key(*node))
         });
         let peer_candidates = PeerCandidates {
@@ -159,7 +159,7 @@ impl<'a> ReleaseTraffic<'a> {
 
     fn is_in_current_wave(&self, node: &NodeId) -> bool {
         self.operation
-            .current()
+            .current_step()
             .is_some_and(|step| step.nodes.contains_key(node))
     }
 

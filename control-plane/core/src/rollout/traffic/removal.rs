@@ -26,7 +26,7 @@ pub(super) fn watched_since(operation: &Operation) -> Option<Timestamp> {
     let is_watched = operation.kind == OperationKind::Remove
         && operation.policy.traffic == TrafficCheck::Enforce
         && operation.phase == Phase::Progressing
-        && !operation.is_past_return();
+        && !operation.is_past_point_of_no_return();
     if !is_watched {
         return None;
     }

@@ -7,8 +7,8 @@
 mod measurements;
 mod watches;
 
-use kctl_shared::attention::names;
-use kctl_shared::evidence::duration;
+use kctl_shared::attention::join_names;
+use kctl_shared::evidence::format_latency;
 use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::plural::count;
@@ -89,7 +89,7 @@ pub(super) fn describe_group_change(
         .filter_map(|node| UnreadableLog::of(node.traffic.node, node.traffic.report))
         .collect();
     let unmeasured_nodes: Vec<_> = state
-        .staying_in(group)
+        .staying_nodes_of(group)
         .filter(|(node, _)| NodeTraffic::of(fleet, node).is_none())
         .map(|(node, _)| node.as_str())
         .collect();
@@ -161,7 +161,7 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let nodes: Vec<_> = changed_nodes.keys().map(|node| node.as_str()).collect();
     Some(format!(
         "{harm} in {} on {}",
-        duration(longest_ms),
-        names(&nodes)
+        format_latency(longest_ms),
+        join_names(&nodes)
     ))
 }

@@ -178,7 +178,7 @@ fn check_sibling_watches(round: &PlanningRound<'_>, step: &Step) -> Option<Waiti
         return None;
     }
     for sibling in batch::siblings(round.state, round.operation) {
-        let Some(sibling_step) = sibling.current() else {
+        let Some(sibling_step) = sibling.current_step() else {
             continue;
         };
         let sibling_round = PlanningRound {

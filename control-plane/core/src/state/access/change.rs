@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn state_with_tokens(count: usize, ttl_ms: u64) -> ClusterState {
-        let mut state = ClusterState::current();
+        let mut state = ClusterState::at_supported_level();
         state.access = Access {
             required: true,
             tokens: (0..count)

@@ -47,7 +47,7 @@ pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> 
             if state
                 .nodes
                 .get(node)
-                .is_some_and(|known| !holder.fits(&known.nonce)) =>
+                .is_some_and(|known| !holder.is_valid_for_nonce(&known.nonce)) =>
         {
             Err(
                 revoked(node, "the node is registered with another installation").hint(format!(
@@ -72,7 +72,7 @@ pub fn check_agent(
     let Subject::Node(node) = &holder.subject else {
         return Ok(());
     };
-    if !holder.fits(nonce) {
+    if !holder.is_valid_for_nonce(nonce) {
         return Err(revoked(node, "it was issued to another installation"));
     }
     let admission = state.access.admitted.get(node);

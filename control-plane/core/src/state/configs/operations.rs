@@ -21,8 +21,7 @@ use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, StepKind};
 
 /// The plugins of the newest revision whose configurations must be left alone.
-// RENAME: suspended_plugins
-pub fn suspended(state: &ClusterState, group: &Group) -> BTreeSet<String> {
+pub fn suspended_plugins(state: &ClusterState, group: &Group) -> BTreeSet<String> {
     let Some(newest) = group.configs.newest() else {
         return BTreeSet::new();
     };
@@ -95,7 +94,7 @@ pub(in crate::state) fn begin_finishing(state: &mut ClusterState, at: LogStamp, 
     let Some(operation) = state.operations.get(id) else {
         return;
     };
-    if operation.current().is_some() || !has_managed_configs(state, operation) {
+    if operation.current_step().is_some() || !has_managed_configs(state, operation) {
         return;
     }
     let Some(group) = state.groups.get_mut(&operation.group) else {
@@ -127,7 +126,7 @@ fn former_release(group: &Group, operation: &Operation) -> Option<Digest> {
         OperationKind::Upgrade if rolls_back => {
             // Nodes that ran an older release may have dropped the fields that it does not know.
             let may_have_dropped = operation.policy.purpose.goes_back()
-                && !operation.touched(&[StepKind::Restore]).is_empty();
+                && !operation.dispatched_nodes(&[StepKind::Restore]).is_empty();
             may_have_dropped.then_some(operation.release)
         }
         OperationKind::Upgrade => operation.previous,

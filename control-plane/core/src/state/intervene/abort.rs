@@ -81,8 +81,8 @@ pub(in crate::state) fn roll_back(
 
     // With no step to undo, the operation ends at once. But agents take managed configurations out of
     // declarative files without a step, and then the operation must wait for those to return.
-    let awaits_declarative_files =
-        state.configures_files(&operation.group) && configs::has_managed_configs(state, operation);
+    let awaits_declarative_files = state.has_configs_in_files(&operation.group)
+        && configs::has_managed_configs(state, operation);
     let ends_at_once = steps.is_empty() && !awaits_declarative_files;
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
@@ -113,7 +113,10 @@ pub(in crate::state) fn roll_back(
 fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
     let Operation { id, plugin, .. } = operation;
     let is_removal = operation.kind == OperationKind::Remove;
-    if is_removal && operation.is_past_return() && !Mutant::AbortDuringPurge.is_planted() {
+    if is_removal
+        && operation.is_past_point_of_no_return()
+        && !Mutant::AbortDuringPurge.is_planted()
+    {
         let message = format!("operation {id} has already begun to delete the files of {plugin}");
         let hint = format!("wait until it ends, then install {plugin} again");
         return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint));
@@ -142,7 +145,7 @@ fn is_valid_compensation(state: &ClusterState, operation: &Operation, steps: &[S
     let nodes: Vec<_> = waves.iter().flat_map(|wave| wave.nodes.keys()).collect();
     let distinct_nodes: BTreeSet<_> = nodes.iter().copied().cloned().collect();
     let restores_each_node_once = distinct_nodes.len() == nodes.len()
-        && distinct_nodes == operation.touched(&[StepKind::Disable]);
+        && distinct_nodes == operation.dispatched_nodes(&[StepKind::Disable]);
 
     let has_admin_nodes_last = waves
         .iter()

@@ -44,7 +44,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
         ));
     };
     let failed_step = operation
-        .current()
+        .current_step()
         .filter(|step| operation.reaction_to_failures(step).is_some());
     if let Some((node, failure)) = failed_step.and_then(|step| step.failed_nodes().next()) {
         let message = format!(
@@ -110,7 +110,7 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
 /// their replacement needs its own bake and its own approval.
 fn approve_current_step(operation: &mut Operation) {
     let were_nodes_replaced = operation.churn.is_some()
-        && operation.current().is_some_and(|step| {
+        && operation.current_step().is_some_and(|step| {
             step.kind == StepKind::Enable && !step.has_verified_nodes() && step.has_open_nodes()
         });
     if !were_nodes_replaced {

@@ -274,8 +274,7 @@ impl Node {
     }
 
     /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells two nodes of one name apart.
-    // RENAME: arrival_grant
-    pub fn arrived(&self) -> Option<Grant> {
+    pub fn arrival_grant(&self) -> Option<Grant> {
         self.ephemeral.is_some().then_some(self.since)
     }
 
@@ -285,8 +284,7 @@ impl Node {
     }
 
     /// Whether operations include the node: it is neither leaving, nor ephemeral and silent.
-    // RENAME: is_staying
-    pub fn stays(&self) -> bool {
+    pub fn is_staying(&self) -> bool {
         self.leaving.is_none() && self.silent_since().is_none()
     }
 
@@ -299,8 +297,7 @@ impl Node {
 
     /// The grant under which a leaving node removes everything. It is newer than [`Decommissioning::grant`] if a person made
     /// the node try again. `None` if the node is not leaving.
-    // RENAME: leaving_grant
-    pub fn leaves_under(&self) -> Option<Grant> {
+    pub fn leaving_grant(&self) -> Option<Grant> {
         let leaving = self.leaving.as_ref()?;
         Some(self.latest_grant(leaving.grant))
     }
@@ -338,8 +335,7 @@ pub struct NodeFacts {
 
 impl NodeFacts {
     /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so the `known` ones stay.
-    // RENAME: from_report
-    pub fn reported(known: Option<&Node>, kong: &KongFacts) -> Self {
+    pub fn from_report(known: Option<&Node>, kong: &KongFacts) -> Self {
         match known {
             Some(known) if kong.state != KongState::Running => known.facts.clone(),
             _ => Self {
@@ -407,8 +403,7 @@ impl ClusterState {
     }
 
     /// Whether agents write kctl's plugin configurations into the declarative files of the group's nodes.
-    // RENAME: has_configs_in_files
-    pub fn configures_files(&self, group: &GroupName) -> bool {
+    pub fn has_configs_in_files(&self, group: &GroupName) -> bool {
         self.groups
             .get(group)
             .is_some_and(|group| group.configs.in_files)
@@ -425,9 +420,8 @@ impl ClusterState {
     }
 
     /// Whether the node is registered and [stays](Node::stays).
-    // RENAME: is_staying
-    pub fn stays(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(Node::stays)
+    pub fn is_staying(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(Node::is_staying)
     }
 
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
@@ -449,12 +443,12 @@ impl ClusterState {
     }
 
     /// Nodes of a group that [stay](Node::stays), in order of their ids.
-    // RENAME: staying_nodes_of
-    pub fn staying_in<'a>(
+    pub fn staying_nodes_of<'a>(
         &'a self,
         group: &'a GroupName,
     ) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
-        self.nodes_of(group).filter(|(_, record)| record.stays())
+        self.nodes_of(group)
+            .filter(|(_, record)| record.is_staying())
     }
 
     /// Operations that have not ended.

@@ -266,8 +266,7 @@ impl Operation {
         }
     }
 
-    // RENAME: current_step
-    pub fn current(&self) -> Option<&Step> {
+    pub fn current_step(&self) -> Option<&Step> {
         self.steps.get(self.cursor)
     }
 
@@ -310,8 +309,7 @@ impl Operation {
     }
 
     /// Nodes that were dispatched in any step of these kinds.
-    // RENAME: dispatched_nodes
-    pub fn touched(&self, kinds: &[StepKind]) -> BTreeSet<NodeId> {
+    pub fn dispatched_nodes(&self, kinds: &[StepKind]) -> BTreeSet<NodeId> {
         let steps = self.steps.iter().filter(|step| kinds.contains(&step.kind));
         steps
             .flat_map(|step| step.nodes.iter())
@@ -333,8 +331,9 @@ impl Operation {
         let has_only_rollback_steps = steps.iter().all(|step| {
             matches!(step.kind, StepKind::Restore | StepKind::Unstage) && !step.is_over()
         });
-        let enabled = self.touched(&[StepKind::Enable]);
-        let staged = self.touched(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
+        let enabled = self.dispatched_nodes(&[StepKind::Enable]);
+        let staged =
+            self.dispatched_nodes(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
         self.kind != OperationKind::Remove
             && !steps.is_empty()
             && has_only_rollback_steps
@@ -369,11 +368,11 @@ impl Operation {
     /// is found at once. It also scans from the moment a removal is aborted: its answer proves that it has stopped
     /// deleting before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
-        let step = self.current()?;
+        let step = self.current_step()?;
         let will_attach = self.steps[self.cursor..]
             .iter()
             .any(|step| step.kind == StepKind::Attach);
-        let is_removing = self.kind == OperationKind::Remove && !self.is_past_return();
+        let is_removing = self.kind == OperationKind::Remove && !self.is_past_point_of_no_return();
         match step.kind {
             StepKind::Attach => Some(EntityWork::Attach),
             _ if will_attach && self.phase == Phase::RollingBack => Some(EntityWork::Watch),
@@ -395,8 +394,7 @@ impl Operation {
     }
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.
-    // RENAME: is_past_point_of_no_return
-    pub fn is_past_return(&self) -> bool {
+    pub fn is_past_point_of_no_return(&self) -> bool {
         self.steps
             .iter()
             .any(|step| step.kind == StepKind::Purge && step.started_at.is_some())

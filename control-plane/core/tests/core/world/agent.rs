@@ -107,9 +107,9 @@ impl Agent {
         entities: &mut BTreeSet<String>,
         vault: &mut Vault,
     ) {
-        let fresh_report = EntityReport::of(task);
+        let fresh_report = EntityReport::for_task(task);
         let report = self.task.get_or_insert_with(|| fresh_report.clone());
-        if !report.is_of_same(&fresh_report) {
+        if !report.is_for_same_task(&fresh_report) {
             *report = fresh_report;
         }
 

@@ -153,11 +153,11 @@ impl World {
         let excused = &self.operation().interventions.excused;
         let changed_nodes = self
             .operation()
-            .touched(&[StepKind::Disable, StepKind::Enable]);
+            .dispatched_nodes(&[StepKind::Disable, StepKind::Enable]);
         for (other, other_agent) in self.agents.iter().chain([(node, agent)]) {
             let needs_plugin = changed_nodes.contains(other)
                 && !excused.contains_key(other)
-                && self.state.stays(other);
+                && self.state.is_staying(other);
             // kctl cannot know of a plugin that is removed from a Kong by hand at the same moment.
             if needs_plugin && !other_agent.lost {
                 assert!(

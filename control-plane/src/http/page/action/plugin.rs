@@ -1,6 +1,6 @@
 //! `/plugins/{name}/{verb}`: the same as `kctl plugin undo` and `kctl plugin remove`.
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::{OperationKind, StepKind};
@@ -105,7 +105,7 @@ impl PluginAction {
         let nodes = if self.nodes.is_empty() {
             "all nodes".into()
         } else {
-            names(&self.nodes)
+            join_names(&self.nodes)
         };
         let revision = match &self.removal {
             Some(removal) if removal.revision == plan.undo_to => "as before its removal".into(),
@@ -192,7 +192,7 @@ impl Action for PluginAction {
             Verb::Remove => accepted
                 .preview
                 .as_ref()
-                .map(preview::plan)
+                .map(preview::describe_removal)
                 .unwrap_or_default(),
             Verb::Undo(_) => self.describe_undo(name, &plan),
         };

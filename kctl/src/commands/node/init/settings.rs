@@ -66,7 +66,7 @@ impl NodeOptions {
     pub async fn generate_config(&self, token: &str) -> Outcome<NodeSettings> {
         let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
         let defaults = parse("")?;
-        let kong = discovery::kong(&self.kong).await?;
+        let kong = discovery::find_kong(&self.kong).await?;
 
         // The cluster may have accepted this machine before, if a run failed half-way or
         // agent.toml was deleted. Then the node keeps its name.
@@ -141,7 +141,7 @@ impl NodeOptions {
         } else {
             AgentConfig::Current
         };
-        let kong = discovery::kong(&configured_kong).await?;
+        let kong = discovery::find_kong(&configured_kong).await?;
         Ok(NodeSettings { config, file, kong })
     }
 

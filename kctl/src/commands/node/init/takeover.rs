@@ -76,7 +76,7 @@ impl LocalPlugins {
                 durable::rename(
                     "takeover",
                     &place.pinned(),
-                    &place.beside(backup_name).pinned(),
+                    &place.sibling(backup_name).pinned(),
                 )
             })
             .map_err(|e| write_error(&state, &e))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_node_agent::config::default_state_dir;
-use kctl_node_agent::gateway::identity::{Clues, Identity, Source};
+use kctl_node_agent::gateway::identity::{Identity, KongPaths, Source};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
 use kctl_node_agent::gateway::logs::kong_messages;
@@ -57,7 +57,9 @@ pub fn check_releases(
     }
     install::ensure_no_clash(&packages, &[])?;
 
-    let files = packages.iter().flat_map(|package| package.placed());
+    let files = packages
+        .iter()
+        .flat_map(|package| package.installed_files());
     let modules: BTreeSet<String> = files.map(|(path, _)| module_name(&path)).collect();
     let is_exported = |module: &str| modules.contains(module.trim_end_matches(".init"));
     for release in releases {
@@ -139,7 +141,7 @@ impl LocalKong {
             return None;
         };
 
-        let can_test = observation.dialect.trials == PreflightSupport::ParseAndBoot;
+        let can_test = observation.dialect.preflight_support == PreflightSupport::ParseAndBoot;
         if wanted.is_some_and(|wanted| wanted != KongTarget::from(&known)) {
             return None;
         }
@@ -184,7 +186,7 @@ impl LocalKong {
             .map_err(|failure| self.explain_failure(failure, &lua_dir))?;
 
         // Without the memory or a licence for a scratch Kong, Kong has only parsed the plugins.
-        for limit in self.gateway.observe().await.limits {
+        for limit in self.gateway.observe().await.warnings {
             if matches!(limit.code, Code::NO_PREFLIGHT | Code::SCRATCH_UNLICENSED) {
                 eprintln!("▲ {}", limit.message);
             }
@@ -219,7 +221,7 @@ impl LocalKong {
 /// Whether this machine's Kong is known to run without root. Root then runs its executable only as the owner of that file.
 fn runs_without_root(bin: &Path) -> bool {
     let drops_root_in = |prefix: PathBuf| {
-        let clues = Clues {
+        let clues = KongPaths {
             bin,
             conf: &locate::conf(),
             prefix: &prefix,
@@ -230,6 +232,6 @@ fn runs_without_root(bin: &Path) -> bool {
     };
     process::prefixes()
         .into_iter()
-        .chain([locate::PREFIX.into()])
+        .chain([locate::DEFAULT_PREFIX.into()])
         .any(drops_root_in)
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use kctl_conf_editor::kong_conf::servers::{NAMES, key};
 use kctl_package::Package;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::DUMP;
+use kctl_shared::spec::DUMP_FILE;
 
 /// The only directory that Kong's workers can write in every image.
 const SOCKET_DIR: &str = "/tmp";
@@ -29,7 +29,7 @@ pub fn render_scripts(package: &Package) -> Vec<(String, String)> {
 
     let scripts = [
         ("start", start),
-        ("query", format!("exec cat {plugin_dir}/{DUMP}")),
+        ("query", format!("exec cat {plugin_dir}/{DUMP_FILE}")),
     ];
     scripts
         .into_iter()

@@ -52,7 +52,7 @@ impl<'a> Tree<'a> {
         } in releases
         {
             let package = &loaded.package;
-            let nginx = package.nginx()?.into_iter().collect();
+            let nginx = package.nginx_settings()?.into_iter().collect();
             let release = ReleaseRef {
                 nginx,
                 set_nginx: *set_nginx,
@@ -138,7 +138,7 @@ fn lay_out_files(package: &Package) -> BTreeMap<String, File<'_>> {
         .collect();
 
     let mut files = BTreeMap::new();
-    for (path, bytes) in package.placed() {
+    for (path, bytes) in package.installed_files() {
         let is_executable = executables.iter().any(|name| path.ends_with(name));
         let file = File {
             bytes: bytes.into(),

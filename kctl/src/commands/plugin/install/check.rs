@@ -1,6 +1,6 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
 
-use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, clashes};
+use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -137,7 +137,7 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
         .collect();
     let Some(clash) = packages
         .iter()
-        .flat_map(|package| clashes(package, &releases))
+        .flat_map(|package| find_clashes(package, &releases))
         .next()
     else {
         return Ok(());
@@ -155,7 +155,7 @@ pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Resul
 
 /// Prints the nginx settings that the plugin needs, and who has to set them.
 fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), Fault> {
-    let needs = package.nginx()?;
+    let needs = package.nginx_settings()?;
     eprint!("{}", prefix_lines("  needs      ", &needs));
     match (needs.is_empty(), agents_set_them) {
         (true, _) => {}

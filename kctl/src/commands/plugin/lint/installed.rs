@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::Package;
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -122,7 +122,7 @@ fn print_reports(
 ) -> Outcome {
     let silent_nodes: Vec<&NodeView> = nodes.iter().filter(|node| is_silent(node)).collect();
     if !silent_nodes.is_empty() {
-        let silent_nodes = names(&ids(&silent_nodes));
+        let silent_nodes = join_names(&ids(&silent_nodes));
         eprintln!(
             "▲ {silent_nodes}: no recent report, so plugins that were installed by hand may be missing here"
         );
@@ -227,7 +227,7 @@ fn report_unmanaged_plugins<'a>(
     }
 
     plugins_by_name.into_iter().filter_map(move |(name, (plugin, nodes))| {
-        let why = format!("kctl does not manage {name} on {}, and so cannot check it", names(&nodes));
+        let why = format!("kctl does not manage {name} on {}, and so cannot check it", join_names(&nodes));
         let help = format!(
             "let kctl manage it: kctl node adopt {} {name}; or check its source: kctl plugin lint DIRECTORY --kong {}",
             nodes.first()?,

@@ -25,7 +25,7 @@ impl NewLock {
     }
 
     pub fn save(&self) -> Outcome {
-        file::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
+        file::write(&self.path, self.lock.to_toml().as_bytes(), "--lock")?;
         eprintln!("✔ locked     {}", self.path.display());
         Ok(())
     }

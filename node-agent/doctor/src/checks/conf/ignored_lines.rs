@@ -1,6 +1,6 @@
 //! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads differently than a person.
 
-use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, names_meant};
+use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
 use kctl_shared::codes::Code;
 
 use crate::facts::Conf;
@@ -9,21 +9,21 @@ use crate::{Facts, Finding, LineEdit, Repair};
 /// Finds settings without a `=`, or with a key in another spelling.
 pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     let path = facts.conf_path.display();
-    let ignored = conf.text.iter().flat_map(|text| text.ignored());
+    let ignored = conf.text.iter().flat_map(|text| text.ignored_settings());
     ignored
         .map(|line| {
             let key = &line.key;
-            let number = line.number();
-            let shown = line.shown();
+            let number = line.line_number();
+            let shown = line.masked_line();
             let message = format!(
                 "Kong ignores `{key}` in line {number} of {path}: {}",
-                line.why
+                line.reason
             );
             let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
                 .about(key)
                 .detail(format!("`{shown}` is not in effect"))
                 .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
-            let edits = replace_lines(&line.lines, line.line());
+            let edits = replace_lines(&line.lines, line.corrected_line());
             if line.value.is_empty() {
                 finding
             } else if conf.values.contains_key(key) {
@@ -38,7 +38,7 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 
 /// Finds keys that are set on several lines. Kong uses only the last one.
 pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
-    let duplicate = conf.text.iter().flat_map(|text| text.repeated());
+    let duplicate = conf.text.iter().flat_map(|text| text.duplicate_keys());
     duplicate
         .filter_map(|duplicate| report_duplicate_key(facts, conf, &duplicate))
         .collect()
@@ -47,19 +47,22 @@ pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) -> Option<Finding> {
     let path = facts.conf_path.display();
     let key = &duplicate.key;
-    let effective_line = duplicate.counts();
+    let effective_line = duplicate.effective_line();
     let (last, earlier) = duplicate.settings.split_last()?;
-    let numbers = duplicate.numbers();
+    let numbers = duplicate.line_numbers();
     let message = format!(
         "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {effective_line}"
     );
     let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
 
     // The values of all lines in one, for the keys whose values can be merged.
-    let merged_value = duplicate.joined();
-    if key == facts.key() {
-        let effective_names = names_meant(&last.value);
-        let mut ignored_names = merged_value.as_deref().map(names_meant).unwrap_or_default();
+    let merged_value = duplicate.merged_value();
+    if key == facts.plugins_key() {
+        let effective_names = intended_names(&last.value);
+        let mut ignored_names = merged_value
+            .as_deref()
+            .map(intended_names)
+            .unwrap_or_default();
         ignored_names.retain(|name| !effective_names.contains(name));
         if !ignored_names.is_empty() {
             finding = finding.detail(format!(
@@ -71,7 +74,7 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
         finding = finding.about(key);
     }
     if key == "lua_package_path" {
-        for (name, line) in &conf.lost {
+        for (name, line) in &conf.overridden_path_lines {
             finding = finding.detail(format!(
                 "Kong needs line {line} to find the files of {name}"
             ));
@@ -118,14 +121,14 @@ pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Fi
         .unwrap_or_default();
     Finding::error(
         list.code(),
-        format!("{}: {}", facts.conf_path.display(), list.why()),
+        format!("{}: {}", facts.conf_path.display(), list.explanation()),
     )
     .detail(format!(
         "`{} = {written}` should probably list {}",
         list.key,
         list.names.join(", ")
     ))
-    .fix(facts.then_load(&format!("change it to `{}`", list.line())))
+    .fix(facts.then_load(&format!("change it to `{}`", list.corrected_line())))
     .repair(replace_lines(&list.lines, line))
 }
 

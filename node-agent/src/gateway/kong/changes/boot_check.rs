@@ -11,7 +11,7 @@ use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::Kong;
-use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
+use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
 
 /// Half of the time after which systemd fails the gate's unit, and with it Kong's.
@@ -54,7 +54,7 @@ impl Kong {
     ) -> Result<LoadVerdict, Failure> {
         let dialect = self.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
-        if dialect.trials == PreflightSupport::None {
+        if dialect.preflight_support == PreflightSupport::None {
             return Ok(LoadVerdict::Loads);
         }
         let cli = self.cli(None)?;
@@ -66,7 +66,7 @@ impl Kong {
         {
             Ok(environment) => {
                 let check = self.preflight_check(&cli, &environment, &directory, Preflight::Parse);
-                check.judge(&edited, &conf.text).await
+                check.test_change(&edited, &conf.text).await
             }
             Err(failure) => Err(failure),
         };
@@ -83,12 +83,12 @@ impl Kong {
             .await?;
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         environment.insert("KONG_CUSTOM_PLUGINS".into(), String::new());
-        let bundled_only = Trial {
+        let bundled_only = PreflightRunner {
             must_start: true,
             ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
         };
         bundled_only
-            .load(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
+            .test_conf(&self.apply_change(&conf, &self.change_for(&no_plugins))?)
             .await?;
         Ok(LoadVerdict::Rejected(failure))
     }

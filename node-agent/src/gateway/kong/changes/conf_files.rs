@@ -65,11 +65,11 @@ impl Kong {
 
         let backup_dir = self.config.state_dir.join("backup");
         let backup_path = conf
-            .backup(&backup_dir)
-            .map_err(|error| conf.not_written(&error))?;
+            .plan_backup(&backup_dir)
+            .map_err(|error| conf.write_failure(&error))?;
         let backup = backup_path.as_deref().map(|path| (path, &*conf.text));
         let prepared =
-            (self.dialect().takes != ReloadMethod::Restart).then(|| self.prepared_path());
+            (self.dialect().reload_method != ReloadMethod::Restart).then(|| self.prepared_path());
         self.state_file
             .record_intent(pending, backup, prepared.as_deref())
     }
@@ -89,7 +89,7 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        if self.dialect().takes == ReloadMethod::Restart {
+        if self.dialect().reload_method == ReloadMethod::Restart {
             return Ok(());
         }
         // Kong deletes the old `.kong_env` before it writes the new one.
@@ -108,12 +108,13 @@ impl Kong {
         if output.succeeded() {
             Ok(())
         } else {
-            Err(Failure::new(Code::PREPARE_FAILED, output.quoted()))
+            Err(Failure::new(Code::PREPARE_FAILED, output.failure_reason()))
         }
     }
 }
 
 /// Marks a point around one of Kong's commands at which tests can inject a fault; see [`durable::STEPS`].
 pub(super) fn fault_point(step: &'static str, point: &'static str) -> Result<(), Failure> {
-    durable::pass(step, point).map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
+    durable::fault_point(step, point)
+        .map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
 }

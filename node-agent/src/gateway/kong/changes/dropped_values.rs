@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_kong_config::fit::{Loss, loses_fields, losses};
+use kctl_kong_config::fit::{Loss, find_losses, loses_fields};
 use kctl_kong_config::schema::Schema;
 use kctl_net::tls::write_private;
 use kctl_shared::configs::DroppedValues;
@@ -146,7 +146,7 @@ impl Kong {
             let Some(config) = body["config"].as_object() else {
                 continue;
             };
-            let entity_losses = losses(old_schema, new_schema, config);
+            let entity_losses = find_losses(old_schema, new_schema, config);
             let id = body["id"].as_str().unwrap_or_default();
             let mut paths = hidden_before.remove(id).unwrap_or_default();
             paths.extend(entity_losses.iter().map(|loss| loss.path.clone()));

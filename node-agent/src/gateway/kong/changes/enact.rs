@@ -62,9 +62,13 @@ impl ChangePlan<'_> {
 
     fn new_go_releases(&self) -> Vec<Digest> {
         self.wanted
-            .in_go()
+            .go_releases()
             .map(|(_, release)| release.digest)
-            .filter(|digest| self.before.in_go().all(|(_, old)| old.digest != *digest))
+            .filter(|digest| {
+                self.before
+                    .go_releases()
+                    .all(|(_, old)| old.digest != *digest)
+            })
             .collect()
     }
 }
@@ -315,12 +319,12 @@ impl Kong {
         self.prepare(&cli, &environment).await?;
         self.start_servers(before).await?;
 
-        if tree.is_none() && (self.must_restart() || self.state_file.memory().stopped_by_us()) {
+        if tree.is_none() && (self.must_restart() || self.state_file.snapshot().stopped_by_us()) {
             // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
             progress(StepWord::Reloading);
             let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
             let mut baseline = ReloadBaseline::down(log);
-            self.state_file.restarting()?;
+            self.state_file.record_restart()?;
             self.restart(&cli, &prepared, &environment).await?;
             progress(StepWord::Proving);
             return self.prove_reload(before, &mut baseline).await;
@@ -357,7 +361,7 @@ impl Kong {
     /// The edit that restores `before`. It also reverts the names that an unproven edit by the agent changed.
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = self.change_for(before);
-        let pending = self.state_file.memory().pending.unwrap_or_default();
+        let pending = self.state_file.snapshot().pending.unwrap_or_default();
         change.remove.extend(
             pending
                 .added

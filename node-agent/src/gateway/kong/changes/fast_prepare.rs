@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kctl_conf_editor::node_conf::NodeConf;
 
-use crate::durable::{copy_access, pass, sorted_entries};
+use crate::durable::{copy_access, fault_point, sorted_entries};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::rendered;
@@ -44,7 +44,7 @@ impl Kong {
 
         let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
         let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
-        let is_prefix_up_to_date = self.state_file.memory().pending.is_none()
+        let is_prefix_up_to_date = self.state_file.snapshot().pending.is_none()
             && conf.modified.max(self.installed_at()) <= prepared.modified
             && conf.conf.plugins().ok()? == prepared.plugins().ok()?
             && conf.conf.nginx().is_subset(&prepared.conf.nginx())
@@ -52,7 +52,7 @@ impl Kong {
         // Kong encrypts the values from vaults with the hash of `.kong_env`, which an edit would change.
         if !changes_only_link_dir
             || !is_prefix_up_to_date
-            || prepared.has_references()
+            || prepared.has_vault_references()
             || self.must_restart()
         {
             return None;
@@ -85,16 +85,16 @@ impl Kong {
         for path in sorted_entries(self.prefix()) {
             if path
                 .file_name()
-                .is_some_and(|name| rendered::is_kongs(&name.to_string_lossy()))
+                .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))
             {
                 replacement.apply_to(&path)?;
             }
         }
-        pass(STEP, "rendered")?;
+        fault_point(STEP, "rendered")?;
 
         // This file is last, because it tells what the prefix is prepared for.
         replacement.apply_to(&self.prepared_path())?;
-        pass(STEP, "done")
+        fault_point(STEP, "done")
     }
 }
 

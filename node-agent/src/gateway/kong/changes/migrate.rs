@@ -45,7 +45,7 @@ impl Kong {
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let is_finished = !self.state_file.memory().migrating;
+        let is_finished = !self.state_file.snapshot().migrating;
         let mut planned = Vec::new();
         for (plugin, release) in &wanted.listed {
             let running = before.listed.get(plugin).map(|release| release.digest);
@@ -76,12 +76,12 @@ impl Kong {
             return Ok(());
         };
         self.migration_facts.lock().finish_failure = None;
-        migrations.up(|| self.state_file.migrating(true)).await
+        migrations.up(|| self.state_file.set_migrating(true)).await
     }
 
     /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
     pub(super) async fn finish_migrations_if_due(&self) -> Result<(), Failure> {
-        let state = self.state_file.memory();
+        let state = self.state_file.snapshot();
         let failed_recently = self
             .migration_facts
             .lock()
@@ -99,7 +99,7 @@ impl Kong {
         self.migration_facts.lock().finish_failure =
             result.clone().err().map(|reason| (Instant::now(), reason));
         if result? {
-            self.state_file.migrating(false)
+            self.state_file.set_migrating(false)
         } else {
             Ok(())
         }
@@ -128,7 +128,7 @@ impl Kong {
 
     /// Whether the second part of migrations is still to be tried.
     pub fn has_migrations_to_finish(&self) -> bool {
-        self.state_file.memory().migrating && self.migration_facts.lock().finish_failure.is_none()
+        self.state_file.snapshot().migrating && self.migration_facts.lock().finish_failure.is_none()
     }
 
     /// Whether a change of Kong or of its database is in progress.
@@ -137,9 +137,8 @@ impl Kong {
     }
 
     /// The warning to report while this node's migrations are not finished.
-    // RENAME: unfinished_migrations
-    pub fn unfinished(&self) -> Option<Failure> {
-        if !self.state_file.memory().migrating {
+    pub fn unfinished_migrations(&self) -> Option<Failure> {
+        if !self.state_file.snapshot().migrating {
             return None;
         }
         let reason = match &self.migration_facts.lock().finish_failure {
@@ -164,13 +163,13 @@ impl Kong {
         let dialect = self.dialect();
         let directory = self.working_dir();
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
-        let home = ConfigHome::of(|key| {
+        let home = ConfigHome::from_settings(|key| {
             environment
                 .get(&variable(key))
                 .cloned()
                 .or_else(|| parsed.get(key))
         });
-        if !dialect.tells_migrations() || home != ConfigHome::Database {
+        if !dialect.can_list_migrations() || home != ConfigHome::Database {
             return Ok(None);
         }
 
@@ -184,7 +183,12 @@ impl Kong {
             cli,
             prefix: self.prefix(),
             conf,
-            environment: resolve::spelled_out(environment, conf, dialect.grammar, &directory),
+            environment: resolve::with_absolute_lua_path(
+                environment,
+                conf,
+                dialect.grammar,
+                &directory,
+            ),
             dialect,
             limit: self.limits.command,
             planned: plugins

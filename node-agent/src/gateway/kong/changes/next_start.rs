@@ -8,7 +8,7 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::start_environment;
-use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
+use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
 
 /// The result of a passed preflight for Kong's next start.
@@ -33,9 +33,9 @@ impl Kong {
     ) -> Result<TestedStart, Failure> {
         let dialect = self.detect_version().await?;
         let start_variables = start_environment::of_next_start(self.prefix());
-        start_environment::check(&start_variables, wanted)?;
+        start_environment::check_no_override(&start_variables, wanted)?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
-        if dialect.trials == PreflightSupport::None {
+        if dialect.preflight_support == PreflightSupport::None {
             return Ok(TestedStart {
                 check: PreflightCheck::Skipped,
                 environment: Environment::new(),
@@ -55,13 +55,13 @@ impl Kong {
         let directory = self.working_dir();
         let whole_list = self.preflight_check(&cli, &environment, &directory, mode);
         let refitted = self.fit_declarative_file(wanted)?.map(|(_, text)| text);
-        let whole_list = Trial {
-            declared: declared.as_deref(),
-            refitted: refitted.as_deref(),
+        let whole_list = PreflightRunner {
+            declarative_file: declared.as_deref(),
+            new_declarative_text: refitted.as_deref(),
             must_start: true,
             ..whole_list
         };
-        let failure = match whole_list.load(&edited).await {
+        let failure = match whole_list.test_conf(&edited).await {
             Ok(checked) => {
                 let check = self.record_skipped_checks(checked);
                 return Ok(TestedStart {
@@ -84,11 +84,11 @@ impl Kong {
         }
 
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        let plugin_alone = Trial {
+        let plugin_alone = PreflightRunner {
             must_start: true,
             ..self.preflight_check(&cli, &environment, &directory, mode)
         };
-        let check = self.record_skipped_checks(plugin_alone.load(&edited).await?);
+        let check = self.record_skipped_checks(plugin_alone.test_conf(&edited).await?);
         let message = format!(
             "another plugin still keeps Kong from starting: {}",
             failure.message

@@ -36,7 +36,7 @@ impl Kong {
     /// edit by the agent.
     fn names_that_may_differ(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = self.change_for(wanted);
-        [add, remove, self.state_file.memory().unproven()]
+        [add, remove, self.state_file.snapshot().unproven_names()]
             .into_iter()
             .flatten()
             .collect()
@@ -78,7 +78,7 @@ impl Kong {
         names: &[String],
     ) -> Result<(), Failure> {
         if let Some(declared) = self.read_declared_plugins(prepared)? {
-            let missing = &declared.names() - &prepared.dialect.expanded(names);
+            let missing = &declared.names() - &prepared.dialect.expand_bundled(names);
             return if missing.is_empty() {
                 Ok(())
             } else {
@@ -110,7 +110,7 @@ impl Kong {
             return Ok(());
         }
         tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
-        let uses = api.uses(&missing).await.unwrap_or_default();
+        let uses = api.find_uses(&missing).await.unwrap_or_default();
         Err(in_use_failure(
             &missing,
             "an entity in Kong",
@@ -126,14 +126,14 @@ impl Kong {
         names: &[String],
     ) -> BTreeSet<String> {
         let lists_bundled = names.iter().any(|name| name == "bundled");
-        let pending_edit = self.state_file.memory().pending.unwrap_or_default();
+        let pending_edit = self.state_file.snapshot().pending.unwrap_or_default();
 
         let mut missing = root.enabled.clone();
         missing.retain(|name| {
-            let is_bundled = lists_bundled && prepared.dialect.has(name);
+            let is_bundled = lists_bundled && prepared.dialect.bundles(name);
             // A plugin that the pending edit has removed only seems to load without being listed.
             let loads_implicitly =
-                root.has_untold(name, lists_bundled) && !pending_edit.removed.contains(name);
+                root.loads_implicitly(name, lists_bundled) && !pending_edit.removed.contains(name);
             !(names.contains(name) || is_bundled || loads_implicitly)
         });
         missing

@@ -115,7 +115,7 @@ impl Kong {
             } else {
                 wanted.link_dir.as_deref()
             };
-            resolve::check(
+            resolve::check_plugin_files(
                 &path,
                 &self.working_dir(),
                 link_dir,

@@ -77,13 +77,13 @@ impl Kong {
 
         // Before Kong 3, `kong reload` does not check the database. A restart would leave Kong down.
         if let Some(outage) = self.confirm_outage().await
-            && (self.must_restart() || prepared.dialect.version.line() < (3, 0))
+            && (self.must_restart() || prepared.dialect.version.major_minor() < (3, 0))
         {
             return Err(NotSent(outage));
         }
 
         // Ask this first, because recording the reload forgets the last proof.
-        let ends_a_release = self.state_file.memory().ends_a_release(wanted);
+        let ends_a_release = self.state_file.snapshot().ends_a_release(wanted);
         let mut baseline = self
             .record_baseline(wanted, new_servers, cli, &prepared, tree)
             .await
@@ -93,7 +93,7 @@ impl Kong {
         if self.must_restart() {
             baseline.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.state_file.restarting().map_err(NotSent)?;
+            self.state_file.record_restart().map_err(NotSent)?;
             self.restart(cli, &prepared, environment)
                 .await
                 .map_err(Sent)?;
@@ -102,7 +102,7 @@ impl Kong {
             let may_end_harm = baseline.has_broken_workers || ends_a_release;
             fault_point("kong.reload", "before").map_err(NotSent)?;
             let is_signalled =
-                self.is_signal_enough(&prepared, tree, may_end_harm).await && tree.hang_up();
+                self.is_signal_enough(&prepared, tree, may_end_harm).await && tree.send_sighup();
             if !is_signalled {
                 self.run_reload(cli, &prepared, environment, tree)
                     .await
@@ -127,7 +127,7 @@ impl Kong {
         tree: ProcessTree,
     ) -> Result<ReloadBaseline, Failure> {
         let log = ErrorLog::from_now(&prepared.error_logs(self.prefix()));
-        let last_proof = self.state_file.memory().proof;
+        let last_proof = self.state_file.snapshot().proof;
         let proven_link_dir = last_proof.and_then(|proof| proof.wanted.link_dir);
         let readiness = self
             .unless_unresponsive(prepared, self.recent_readiness(prepared))
@@ -136,7 +136,7 @@ impl Kong {
         *self.ready_at.lock() = None;
         let has_broken_workers = self.has_broken_workers();
 
-        self.state_file.sending(
+        self.state_file.record_reload(
             &tree,
             proven_link_dir,
             wanted.link_dir.clone(),
@@ -146,7 +146,7 @@ impl Kong {
         Ok(ReloadBaseline {
             at: process::ticks_now(),
             readiness,
-            log: self.state_file.memory().log_of(&tree),
+            log: self.state_file.snapshot().log_of(&tree),
             tree,
             restarts: false,
             has_broken_workers,
@@ -187,7 +187,7 @@ impl Kong {
 
     /// Why `kong reload` sent no signal to the master of `tree`.
     fn explain_reload_failure(&self, output: &CommandOutput, tree: &ProcessTree) -> Failure {
-        let kong_message = output.words();
+        let kong_message = output.error_message();
         if !kong_message.contains("nginx not running") {
             let is_database = kong_messages::is_about_database(&kong_message);
             let code = if is_database {
@@ -195,12 +195,12 @@ impl Kong {
             } else {
                 Code::RELOAD_FAILED
             };
-            return Failure::new(code, output.quoted());
+            return Failure::new(code, output.failure_reason());
         }
         if ProcessTree::of(self.prefix())
             .is_none_or(|now| now.master != tree.master || now.is_quitting())
         {
-            return Failure::new(Code::KONG_DOWN, output.quoted());
+            return Failure::new(Code::KONG_DOWN, output.failure_reason());
         }
 
         // Kong says the same of a master that it cannot find or may not signal.
@@ -208,7 +208,7 @@ impl Kong {
             "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
             self.prefix().join("pids/nginx.pid").display(),
             tree.master.pid,
-            output.quoted()
+            output.failure_reason()
         );
         Failure::new(Code::RELOAD_FAILED, message)
     }
@@ -230,7 +230,7 @@ impl Kong {
         }
         if prepared.home() != ConfigHome::Database {
             // Before Kong 3, only the command carries a declarative configuration over.
-            return prepared.dialect.version.line() >= (3, 0);
+            return prepared.dialect.version.major_minor() >= (3, 0);
         }
         // The agent can check the database only through one of Kong's APIs.
         match self

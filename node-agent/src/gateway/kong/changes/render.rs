@@ -30,7 +30,7 @@ impl Kong {
             .nginx_conf
             .clone()
             .or_else(|| start_command::template(self.prefix(), tree))
-            .or_else(|| self.state_file.memory().template(tree))?;
+            .or_else(|| self.state_file.snapshot().template(tree))?;
         Some(Template {
             path,
             prefix: self.prefix().to_owned(),
@@ -47,7 +47,7 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         // The check passed before the pending edit. An interrupted `prepare` may have left incomplete files since.
-        let pending_edit = self.state_file.memory().pending;
+        let pending_edit = self.state_file.snapshot().pending;
         if pending_edit.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
         }
@@ -63,9 +63,8 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
-    // RENAME: check_keeps_template
-    pub async fn keeps_template(&self) -> Result<(), Failure> {
-        if self.detect_version().await?.takes != ReloadMethod::Reload {
+    pub async fn check_keeps_template(&self) -> Result<(), Failure> {
+        if self.detect_version().await?.reload_method != ReloadMethod::Reload {
             return Ok(());
         }
         let Some(tree) = ProcessTree::of(self.prefix()) else {
@@ -128,7 +127,7 @@ impl Kong {
         wanted: &WantedPlugins,
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
-        if self.dialect().takes == ReloadMethod::Restart {
+        if self.dialect().reload_method == ReloadMethod::Restart {
             // This Kong has no command to render with. The callers already checked where plugins and paths come from.
             return Ok(Environment::new());
         }
@@ -136,12 +135,12 @@ impl Kong {
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
-            limit: self.limits.command,
-            ours: &ours,
+            timeout: self.limits.command,
+            managed_keys: &ours,
         };
         let inferred = self
             .environment_cache
-            .settle(&renderer, text, prepared, master)
+            .infer(&renderer, text, prepared, master)
             .await;
         let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
         // Migrations read `KONG_DATABASE` from the result.
@@ -172,7 +171,7 @@ impl Kong {
         // The nginx settings of the proven and of the wanted releases.
         let proven = self
             .state_file
-            .memory()
+            .snapshot()
             .proof
             .map(|proof| proof.wanted.nginx())
             .unwrap_or_default();

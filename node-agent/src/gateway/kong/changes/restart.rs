@@ -26,7 +26,7 @@ impl Kong {
         if !self.must_restart() {
             return Ok(());
         }
-        start_environment::can_restart(
+        start_environment::check_can_restart(
             tree,
             prepared.get("nginx_main_env").unwrap_or_default(),
             &self.identity(),
@@ -51,12 +51,15 @@ impl Kong {
         let conf = self.config.conf.to_string_lossy();
         let prefix = self.prefix().to_string_lossy();
         let mut args = vec!["restart", "-c", &*conf];
-        if self.dialect().prepared.is_some() {
+        if self.dialect().prepared_file.is_some() {
             args.extend(["-p", &*prefix]);
         }
         let mut environment = environment.clone();
         let main_env = prepared.get("nginx_main_env").unwrap_or_default();
-        environment.extend(start_environment::to_restart_with(main_env, &cli.identity));
+        environment.extend(start_environment::restart_variables(
+            main_env,
+            &cli.identity,
+        ));
         // Relative entries of Kong's Lua path start in the directory in which it is started.
         let output = cli
             .run_in(
@@ -69,7 +72,7 @@ impl Kong {
         if output.succeeded() {
             return Ok(());
         }
-        let words = output.words();
+        let words = output.error_message();
         let code = if kong_messages::is_about_database(&words) {
             Code::DATABASE_UNREACHABLE
         } else {
@@ -77,7 +80,7 @@ impl Kong {
         };
         Err(Failure::new(
             kong_messages::load_failure_code(&words, code),
-            output.quoted(),
+            output.failure_reason(),
         ))
     }
 }

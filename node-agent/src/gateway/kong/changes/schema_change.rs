@@ -3,15 +3,15 @@
 //! To *fit* a configuration means to take out the values for which the release has no field. A
 //! database needs no write, because Kong skips unknown fields when it reads an entity. A declarative
 //! file has to fit before the reload. kctl fits only its own entries there, and keeps the values
-//! behind the marker [`KEPT`] until a release has their fields again.
+//! behind the marker [`WHOLE_CONFIG_KEY`] until a release has their fields again.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use kctl_conf_editor::kong_conf::ConfChange;
-use kctl_kong_config::declarative::{KEPT, refit};
-use kctl_kong_config::fit::{fit, losses};
+use kctl_kong_config::declarative::{WHOLE_CONFIG_KEY, refit};
+use kctl_kong_config::fit::{find_losses, fit};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -33,7 +33,7 @@ impl Kong {
 
     /// What the workers are proven to run.
     pub(crate) fn running_plugins(&self) -> WantedPlugins {
-        let state = self.state_file.memory();
+        let state = self.state_file.snapshot();
         let proof = ProcessTree::of(self.prefix()).and_then(|tree| state.proof_of(&tree));
         proof.map(|proof| proof.wanted.clone()).unwrap_or_default()
     }
@@ -70,7 +70,7 @@ impl Kong {
         };
         let running_schema = self
             .state_file
-            .memory()
+            .snapshot()
             .proof
             .and_then(|proof| schema_in(&proof.wanted));
 
@@ -78,7 +78,7 @@ impl Kong {
         if let Some(running_schema) = &running_schema {
             configs.hidden = self.hidden_fields(plugin);
             for paths in configs.hidden.values_mut() {
-                paths.retain(|path| !running_schema.has(path));
+                paths.retain(|path| !running_schema.has_field(path));
             }
         }
 
@@ -89,7 +89,7 @@ impl Kong {
             };
             let may_drop = check.goes_back
                 || running_schema.as_ref().is_some_and(|old_schema| {
-                    losses(old_schema, &new_schema, config)
+                    find_losses(old_schema, &new_schema, config)
                         .iter()
                         .all(|loss| loss.is_default)
                 });
@@ -155,7 +155,7 @@ impl Kong {
     /// Whether the declarative file has values that wait for a release with their fields.
     pub(super) fn has_kept_values(&self) -> bool {
         self.read_own_file()
-            .is_some_and(|(_, text)| text.contains(KEPT))
+            .is_some_and(|(_, text)| text.contains(WHOLE_CONFIG_KEY))
     }
 
     /// The declarative file with the text that it needs for `wanted`; `None` if it fits.
@@ -194,7 +194,8 @@ impl Kong {
         };
         let staged = file.stage(&text)?;
         // Kong must be able to start between the two writes, so the file lacks a value until kong.conf has its release.
-        let restores_values = text.matches(KEPT).count() < file.text.matches(KEPT).count();
+        let restores_values =
+            text.matches(WHOLE_CONFIG_KEY).count() < file.text.matches(WHOLE_CONFIG_KEY).count();
         if restores_values {
             self.write_conf(change)?;
             staged.commit()

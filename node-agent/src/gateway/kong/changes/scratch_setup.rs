@@ -22,7 +22,7 @@ use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
 use crate::gateway::scratch::preflight::{
-    Checked, ExistingConfigs, HiddenFields, Trial, is_about_configs,
+    Checked, ExistingConfigs, HiddenFields, PreflightRunner, is_about_configs,
 };
 use crate::gateway::{ConfigChecks, Preflight, WantedPlugins};
 
@@ -162,7 +162,7 @@ impl Kong {
     ) -> Result<PreflightCheck, Failure> {
         let dialect = self.detect_version().await?;
         let (conf, edited) = self.read_and_edit_conf(&self.change_for(wanted))?;
-        if dialect.trials == PreflightSupport::None {
+        if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
         self.test_servers(wanted, &edited).await?;
@@ -195,15 +195,15 @@ impl Kong {
             self.fit_declarative_file(wanted)?.map(|(_, text)| text)
         };
         let schemas = self.schemas();
-        let check = Trial {
-            declared: declarative_file.as_deref(),
-            refitted: new_declarative_text.as_deref(),
-            learns: Some((&schemas, wanted)),
-            stored: existing_configs,
+        let check = PreflightRunner {
+            declarative_file: declarative_file.as_deref(),
+            new_declarative_text: new_declarative_text.as_deref(),
+            save_schemas: Some((&schemas, wanted)),
+            existing_configs,
             ..self.preflight_check(&cli, &environment, &directory, mode)
         };
 
-        match check.judge(&edited, &conf.text).await {
+        match check.test_change(&edited, &conf.text).await {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // Unless Kong confirms an outage, the message is about a database of the plugin's own.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
@@ -246,7 +246,7 @@ impl Kong {
         tree: Option<&ProcessTree>,
     ) -> Result<Environment, Failure> {
         let start_variables = start_environment::of(tree);
-        start_environment::check(&start_variables, wanted)?;
+        start_environment::check_no_override(&start_variables, wanted)?;
 
         let master = tree.map(|tree| tree.master);
         let environment = self
@@ -255,7 +255,7 @@ impl Kong {
         if let Some(tree) = tree {
             self.check_keeps_nginx_conf(cli, tree)?;
         }
-        self.environment_cache.compare(&start_variables);
+        self.environment_cache.record_visibility(&start_variables);
         Ok(environment)
     }
 
@@ -263,7 +263,7 @@ impl Kong {
     /// Returns the check that did run.
     pub(super) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
         let check = checked.check;
-        *self.skipped_checks.lock() = checked.gap();
+        *self.skipped_checks.lock() = checked.into_warning();
         check
     }
 
@@ -276,7 +276,7 @@ impl Kong {
         wanted: &WantedPlugins,
         start_variables: &Environment,
     ) -> Result<Environment, Failure> {
-        let start_variables = &cli.identity.without_roots(start_variables);
+        let start_variables = &cli.identity.without_root_variables(start_variables);
         let Ok(prepared) = self.read_prepared() else {
             return Ok(start_variables.clone());
         };
@@ -285,8 +285,8 @@ impl Kong {
         let renderer = effective::Renderer {
             cli,
             prefix: self.prefix(),
-            limit: self.limits.command,
-            ours: &ours,
+            timeout: self.limits.command,
+            managed_keys: &ours,
         };
         let (mut differing_keys, _) = renderer.render(&edited, start_variables, &prepared).await?;
 
@@ -304,21 +304,21 @@ impl Kong {
         environment: &'a Environment,
         directory: &'a Path,
         mode: Preflight,
-    ) -> Trial<'a> {
-        Trial {
+    ) -> PreflightRunner<'a> {
+        PreflightRunner {
             cli,
             prefix: self.prefix(),
             environment,
-            how: mode.max(self.config.preflight),
+            mode: mode.max(self.config.preflight),
             must_start: false,
-            limit: self.limits.command,
-            memory: self.limits.scratch_memory,
+            timeout: self.limits.command,
+            required_memory: self.limits.scratch_memory,
             dialect: self.dialect(),
-            directory,
-            declared: None,
-            refitted: None,
-            learns: None,
-            stored: &[],
+            working_dir: directory,
+            declarative_file: None,
+            new_declarative_text: None,
+            save_schemas: None,
+            existing_configs: &[],
         }
     }
 }

@@ -32,13 +32,13 @@ impl Kong {
     /// existing server.
     /// [`Self::renew_servers`] replaces the chosen server before a reload.
     pub(crate) fn choose_servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
-        if wanted.in_go().next().is_none() {
+        if wanted.go_releases().next().is_none() {
             return Vec::new();
         }
         let tree = ProcessTree::of(self.prefix());
         let homes = [self.configured_homes(), Server::homes(&self.config.lua_dir)].concat();
         wanted
-            .in_go()
+            .go_releases()
             .map(|(plugin, release)| {
                 let default = Server::new(&self.config.lua_dir, plugin, release.digest);
                 choose_server(default, &homes, tree.as_ref())
@@ -143,7 +143,7 @@ impl Kong {
             {
                 server.clients()
             }
-            Some(tree) => Clients::after(tree),
+            Some(tree) => Clients::forked_after(tree),
         };
         let prefix = self.prefix().to_owned();
         run_blocking(move || {
@@ -171,8 +171,8 @@ impl Kong {
             .flat_map(|conf| conf.own_servers().into_values())
             .filter_map(|settings| {
                 let server = Server::of_query(&settings.query)?;
-                let is_usable =
-                    server.is_set_up() && server.fits(&settings, self.dialect().version);
+                let is_usable = server.is_set_up()
+                    && server.matches_settings(&settings, self.dialect().version);
                 is_usable.then_some(server)
             })
             .filter(|server| server.home().starts_with(&self.config.lua_dir))
@@ -188,7 +188,7 @@ fn choose_server(default: Server, homes: &[PathBuf], tree: Option<&ProcessTree>)
         .filter_map(|home| default.sibling_at(home))
         .collect();
     let in_use = candidates.iter().find(|server| {
-        server.is_set_up() && tree.is_some_and(|tree| server.clients().serve_in(tree))
+        server.is_set_up() && tree.is_some_and(|tree| server.clients().is_any_serving(tree))
     });
     in_use.or(candidates.first()).cloned().unwrap_or(default)
 }
@@ -207,7 +207,7 @@ fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
 fn own_servers(prepared: &KongEnv) -> Vec<Server> {
     homes_in(&prepared.conf)
         .iter()
-        .filter_map(|home| Server::at(home))
+        .filter_map(|home| Server::load(home))
         .collect()
 }
 

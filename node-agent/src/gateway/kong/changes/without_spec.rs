@@ -18,8 +18,7 @@ impl Kong {
     ///
     /// # Errors
     /// As [`crate::gateway::Changes::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
-    // RENAME: reload_current_conf
-    pub async fn load(&self, environment: &Environment) -> Result<(), Failure> {
+    pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let _change_guard = self.change_lock.lock().await;
         self.detect_version().await?;
         let tree = self.running_processes()?;
@@ -66,8 +65,7 @@ impl Kong {
     ///
     /// # Errors
     /// The codes for a configuration file that cannot be read.
-    // RENAME: read_configured_plugins
-    pub fn written(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
+    pub fn read_configured_plugins(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
         let conf = self.read_conf()?.conf;
         Ok((conf.plugins()?, conf.link_dir(&self.managed_path)))
     }
@@ -77,8 +75,7 @@ impl Kong {
     ///
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
-    // RENAME: configure_next_start
-    pub async fn arrange(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
+    pub async fn configure_next_start(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
         let _change_guard = self.change_lock.lock().await;
         if let Some(tree) = ProcessTree::of(self.prefix()) {
             let message = format!(

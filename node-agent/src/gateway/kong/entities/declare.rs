@@ -13,7 +13,7 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::schema::Schema;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -113,7 +113,7 @@ impl Kong {
 
 #[async_trait]
 impl Configurations for Kong {
-    async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
+    async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
         self.detect_version().await?;
         let declarative = self.read_prepared()?.home() != ConfigHome::Database;
         Ok(KongSnapshot {
@@ -147,7 +147,7 @@ impl Configurations for Kong {
         self.entities_api()?.validate(body).await
     }
 
-    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
         let kong_differs = true;
         self.plan_declarative_edit(edit, kong_differs)
             .await

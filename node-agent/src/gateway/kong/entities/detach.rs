@@ -16,7 +16,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_plugins::DeclarativePlugins;
 use crate::gateway::entities::ingress;
 use crate::gateway::kong::Kong;
-use crate::gateway::{Entities as _, POSTED};
+use crate::gateway::{Entities as _, POSTED_CONFIG_NAME};
 use crate::guarded::Place;
 
 /// Scans further apart than this belong to different removals.
@@ -63,7 +63,7 @@ impl Kong {
         prepared: &KongEnv,
     ) -> Result<Option<DeclarativePlugins>, Failure> {
         if let Some(file) = self.declarative_file_path(prepared) {
-            if let Ok(place) = Place::of(&file) {
+            if let Ok(place) = Place::resolve(&file) {
                 // Reading needs only Kong's rights. A later edit repeats this check.
                 let _recorded = self.targets.accept(&file, &place);
             }
@@ -93,7 +93,7 @@ impl Kong {
         if let Some(advice) = ingress::Objects::of(entities).advice()
             && self.is_posted(prepared)
         {
-            let message = format!("{POSTED} still configures {plugin}: {advice}");
+            let message = format!("{POSTED_CONFIG_NAME} still configures {plugin}: {advice}");
             return Failure::new(Code::DECLARED_IN_FILE, message);
         }
 
@@ -110,7 +110,7 @@ impl Kong {
                 "remove it there; kctl then reloads Kong and continues",
             ),
             _ => (
-                POSTED.to_owned(),
+                POSTED_CONFIG_NAME.to_owned(),
                 "post a configuration without it; kctl then continues",
             ),
         };
@@ -151,7 +151,7 @@ impl Kong {
             {
                 return waiting_error(&format!("of {plugin} that was just written"));
             }
-            self.remember_planes().await?;
+            self.record_data_planes().await?;
             self.detach_watches
                 .update(plugin, |watch| watch.unused_since = None);
             return Ok(Vec::new());
@@ -167,7 +167,7 @@ impl Kong {
         if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
             return waiting_error(&format!("without {plugin}"));
         }
-        self.late_planes().await
+        self.find_late_data_planes().await
     }
 }
 

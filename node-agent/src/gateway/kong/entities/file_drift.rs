@@ -49,7 +49,7 @@ impl Kong {
                 .iter()
                 .any(|name| Some(name.as_str()) == difference.plugin.as_deref());
             matches!(
-                difference.how,
+                difference.kind,
                 DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)
             ) && !is_removed
         });
@@ -73,7 +73,7 @@ pub(super) async fn check_only_edit_takes_effect(
     }
     ensure_no_differences(
         place,
-        &edit.unplanned(find_differences(api, place, edited).await?),
+        &edit.drop_planned_differences(find_differences(api, place, edited).await?),
     )
 }
 
@@ -88,10 +88,10 @@ async fn find_differences(
     text: &str,
 ) -> Result<Vec<Difference>, Failure> {
     let file = declarative::read(text).map_err(|reason| invalid(place, reason))?;
-    let running = api.exported().await?;
+    let running = api.export_config().await?;
     let file = Entities::new(&file);
     let running = Entities::new(&running);
-    Ok(declarative::differences(
+    Ok(declarative::find_differences(
         &file,
         &running,
         &api.schemas_of(&running).await?,

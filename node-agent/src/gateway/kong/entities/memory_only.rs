@@ -18,7 +18,7 @@ use crate::gateway::admin_api::{AdminApi, Readiness};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::preconditions::in_use_failure;
-use crate::gateway::{POSTED, WantedPlugins};
+use crate::gateway::{POSTED_CONFIG_NAME, WantedPlugins};
 
 /// Shortest time between two scans for the same plugins. A controller may post every few seconds.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -59,9 +59,9 @@ impl Kong {
     fn plugins_dropped_by(&self, prepared: &KongEnv, names: &[String]) -> BTreeSet<String> {
         let mut running = prepared
             .dialect
-            .expanded(&prepared.plugins().unwrap_or_default());
-        running.extend(self.state_file.memory().unproven());
-        &running - &prepared.dialect.expanded(names)
+            .expand_bundled(&prepared.plugins().unwrap_or_default());
+        running.extend(self.state_file.snapshot().unproven_names());
+        &running - &prepared.dialect.expand_bundled(names)
     }
 
     /// Checks that a reload with the list `names` drops no plugin that the posted or cached configuration uses.
@@ -92,14 +92,18 @@ impl Kong {
         }
 
         let uses = match self.entities_api() {
-            Ok(api) => api.uses(&dropped).await,
+            Ok(api) => api.find_uses(&dropped).await,
             Err(failure) => Err(failure),
         };
         match uses {
             Ok(uses) if uses.is_empty() => Ok(()),
             Ok(uses) => {
                 let advice = uses.values().find_map(|objects| objects.advice());
-                Err(in_use_failure(&uses.into_keys().collect(), POSTED, advice))
+                Err(in_use_failure(
+                    &uses.into_keys().collect(),
+                    POSTED_CONFIG_NAME,
+                    advice,
+                ))
             }
             Err(failure)
                 if failure.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload =>
@@ -108,7 +112,7 @@ impl Kong {
             }
             Err(failure) => {
                 let message = format!(
-                    "kctl cannot read {POSTED}, so it does not reload Kong without {}: {}",
+                    "kctl cannot read {POSTED_CONFIG_NAME}, so it does not reload Kong without {}: {}",
                     Vec::from_iter(dropped).join(", "),
                     failure.message
                 );
@@ -138,7 +142,7 @@ impl Kong {
         if used.is_empty() {
             Ok(())
         } else {
-            Err(in_use_failure(&used, POSTED, None))
+            Err(in_use_failure(&used, POSTED_CONFIG_NAME, None))
         }
     }
 
@@ -196,7 +200,7 @@ async fn refresh_scan(
     let advice = match previous {
         Some(scan) if hash.is_some() && scan.hash == hash => scan.advice,
         _ => {
-            let uses = api.uses(plugins).await.ok()?;
+            let uses = api.find_uses(plugins).await.ok()?;
             uses.into_iter()
                 .filter_map(|(plugin, objects)| Some((plugin, objects.advice()?)))
                 .collect()

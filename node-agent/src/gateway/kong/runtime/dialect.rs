@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, Shipped};
+use kctl_shared::spec::{Failure, KongLibraries};
 
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::Installation;
@@ -39,7 +39,7 @@ pub(crate) struct VersionAnswer {
     stamp: Option<Stamp>,
     dialect: Dialect,
     distribution: Option<Stamped<Distribution>>,
-    shipped: Option<Stamped<Arc<Shipped>>>,
+    shipped: Option<Stamped<Arc<KongLibraries>>>,
 }
 
 impl Kong {
@@ -165,7 +165,7 @@ impl Kong {
         if !output.succeeded() {
             let message = format!(
                 "`kong version` failed, so Kong's version is unknown: {}",
-                output.quoted()
+                output.failure_reason()
             );
             return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
@@ -178,7 +178,7 @@ impl Kong {
             .lock()
             .as_ref()
             .map_or(SystemTime::UNIX_EPOCH, |answer| {
-                answer.installation.changed()
+                answer.installation.changed_at()
             })
     }
 
@@ -191,7 +191,7 @@ impl Kong {
     }
 
     /// The rocks and modules that Kong ships. Reads them again only after its tree changed.
-    pub(super) fn shipped(&self) -> Arc<Shipped> {
+    pub(super) fn shipped(&self) -> Arc<KongLibraries> {
         let Some(answer) = &mut *self.version_answer.lock() else {
             return Arc::default();
         };

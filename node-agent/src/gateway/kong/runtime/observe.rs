@@ -51,7 +51,7 @@ fn limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
         );
         limitations.push(Failure::new(Code::APPLIED_BY_RESTART, message));
     }
-    if dialect.trials == PreflightSupport::None {
+    if dialect.preflight_support == PreflightSupport::None {
         let message = format!(
             "Kong {version} cannot test a list of plugins in advance: a list that does not load fails at the restart and is rolled back"
         );
@@ -65,9 +65,9 @@ fn observe_old_workers(prepared: &KongEnv, tree: &ProcessTree, observation: &mut
         .worker_processes()
         .unwrap_or_else(|| tree.serving().count())
         .max(1);
-    observation.old_sets = tree.draining().count().div_ceil(workers_per_set);
+    observation.old_worker_sets = tree.draining().count().div_ceil(workers_per_set);
     // Without old workers, waiting frees no memory.
-    if observation.old_sets > 0 {
+    if observation.old_worker_sets > 0 {
         let bytes_per_set: u64 = tree
             .serving()
             .filter_map(|worker| private_memory(worker.pid))
@@ -82,7 +82,7 @@ impl Kong {
         let mut observation = KongObservation::default();
         let installed_version = match self.detect_version().await {
             Ok(dialect) => {
-                observation.limits = limitations(&dialect, self.must_restart());
+                observation.warnings = limitations(&dialect, self.must_restart());
                 observation.dialect = dialect;
                 Some(observation.dialect.version)
             }
@@ -94,7 +94,7 @@ impl Kong {
         };
         observation.shipped = self.shipped();
         observation.facts.dropped = self.dropped_values.lock().clone();
-        observation.facts.architecture = Architecture::own_name().into();
+        observation.facts.architecture = Architecture::native_name().into();
         observation.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
         let mut conf_sets_plugins = false;
@@ -162,7 +162,7 @@ impl Kong {
             // A fix is linted for the version that starts next.
             observation.facts.version = observation.dialect.version.to_string();
         }
-        let state = self.state_file.memory();
+        let state = self.state_file.snapshot();
         observation.stopped_by_us = tree.is_none() && state.stopped_by_us();
         observation.facts.state = match tree {
             None => KongState::Down,
@@ -174,7 +174,7 @@ impl Kong {
             observation.facts.master_pid = tree.master.pid.unsigned_abs();
             observation.facts.old_workers =
                 u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
-            observation.unproven = state.unproven();
+            observation.unproven = state.unproven_names();
             observation.old_link_dirs = self
                 .state_file
                 .old_link_dirs(tree, &self.config.lua_dir.join("gen"));
@@ -200,10 +200,10 @@ impl Kong {
         tree: &ProcessTree,
         observation: &mut KongObservation,
     ) {
-        let warnings = &mut observation.limits;
+        let warnings = &mut observation.warnings;
         warnings.extend(self.server_outages(prepared, tree).await);
         for server in plugin_servers::of(prepared) {
-            if let Some(server) = server.own()
+            if let Some(server) = server.managed_server()
                 && let Err(failure) = self.check_usable(&server, prepared, tree)
             {
                 observation.has_unusable_server = true;
@@ -215,13 +215,13 @@ impl Kong {
 
     /// Adds the warnings that earlier changes and preflights have left.
     fn add_warnings(&self, observation: &mut KongObservation) {
-        let warnings = &mut observation.limits;
+        let warnings = &mut observation.warnings;
         if let Some(names) = &observation.conf_plugins {
             warnings.extend(self.hidden_variables_warning(names));
         }
         if observation.facts.state != KongState::Down {
             *self.start_obstacle.lock() = None;
-            warnings.extend(self.unfinished());
+            warnings.extend(self.unfinished_migrations());
         }
         warnings.extend(self.start_obstacle.lock().clone());
         warnings.extend(self.skipped_checks.lock().clone());
@@ -300,12 +300,12 @@ impl Kong {
         *facts = KongFacts {
             has_admin_api: listener != Listener::Off,
             database: prepared.database().to_owned(),
-            datastore: prepared.datastore(),
+            datastore: prepared.datastore_hash(),
             propagation_ms: prepared.propagation_ms(),
             poll_ms: prepared.poll_ms(),
             rebuild_ms: prepared.rebuild_ms(),
             role: prepared.role(),
-            cluster: prepared.cluster(),
+            cluster: prepared.cluster_hash(),
             plane: prepared.plane_id(self.prefix()),
             posted: self.is_posted(prepared).then(PostedConfig::default),
             ..std::mem::take(facts)
@@ -415,16 +415,16 @@ impl Kong {
         match self.cached_declared_names(prepared) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
             Some(Ok(mut names)) => {
-                names.retain(|name| !prepared.dialect.has(name));
+                names.retain(|name| !prepared.dialect.bundles(name));
                 observation.facts.in_use = names;
             }
-            Some(Err(failure)) => observation.limits.push(failure),
+            Some(Err(failure)) => observation.warnings.push(failure),
             None => {}
         }
     }
 
     fn observe_overridden_settings(&self, observation: &mut KongObservation) {
-        let overridden = self.environment_cache.overridden();
+        let overridden = self.environment_cache.overridden_keys();
         if !overridden.is_empty() {
             let keys = overridden.into_iter().collect::<Vec<_>>().join(", ");
             let message = format!(
@@ -440,8 +440,8 @@ impl Kong {
     /// started. `None` when neither is known.
     fn infer_loaded_plugins(&self, prepared: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
         let tree = ProcessTree::of(self.prefix())?;
-        let mut names = prepared.dialect.expanded(&prepared.plugins().ok()?);
-        match self.state_file.memory().proof_of(&tree) {
+        let mut names = prepared.dialect.expand_bundled(&prepared.plugins().ok()?);
+        match self.state_file.snapshot().proof_of(&tree) {
             Some(proof) => {
                 for plugin in &proof.wanted.unlisted {
                     names.remove(plugin.as_str());

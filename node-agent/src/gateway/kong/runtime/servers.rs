@@ -27,7 +27,8 @@ impl Kong {
         let is_due = last.as_ref().is_none_or(|(at, _)| at.elapsed() >= INTERVAL);
         if is_due && plugin_servers::start_time_left(tree).is_zero() {
             let outages =
-                plugin_servers::outages(prepared, tree, self.prefix(), &self.working_dir()).await;
+                plugin_servers::find_outages(prepared, tree, self.prefix(), &self.working_dir())
+                    .await;
             *last = Some((
                 Instant::now(),
                 outages.into_iter().map(|outage| outage.failure).collect(),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::gateway::installation::{self, resolve};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, start_environment};
-use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
+use crate::gateway::scratch::preflight::{PreflightRunner, is_inconclusive};
 use crate::gateway::{KongObservation, Preflight, WantedPlugins};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -186,7 +186,7 @@ impl Kong {
         }
         state.upgrade = upgrade;
         observation
-            .limits
+            .warnings
             .extend(upgrade.and_then(|upgrade| upgrade.warning(state.verdict.as_ref())));
     }
 
@@ -274,7 +274,7 @@ impl Kong {
             .flatten()
             .filter_map(|name| PluginName::parse(name).ok())
         {
-            let changed = resolve::changed(prepared.lua_path(), &directory, &plugin);
+            let changed = resolve::plugin_changed_at(prepared.lua_path(), &directory, &plugin);
             let since_epoch = changed.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
             stamp = stamp.wrapping_add(since_epoch.unwrap_or_default().as_secs());
         }
@@ -284,7 +284,7 @@ impl Kong {
     /// Starts the Kong on the disk in a scratch prefix, with the unchanged kong.conf.
     async fn test_start(&self) -> Result<(), Failure> {
         // Older versions need the database, whose schema is still that of the running Kong.
-        if self.dialect().trials != PreflightSupport::ParseAndBoot {
+        if self.dialect().preflight_support != PreflightSupport::ParseAndBoot {
             return Err(Failure::new(
                 Code::NO_PREFLIGHT,
                 "that needs Kong 1.1 or later",
@@ -298,7 +298,7 @@ impl Kong {
         let start_variables = start_environment::of(tree.as_ref());
         let proven = self
             .state_file
-            .memory()
+            .snapshot()
             .proof
             .map_or_else(WantedPlugins::default, |proof| proof.wanted);
         let environment = self
@@ -309,13 +309,13 @@ impl Kong {
             .as_ref()
             .and_then(|prepared| self.declarative_file_path(prepared));
         let directory = self.working_dir();
-        let check = Trial {
-            declared: declared.as_deref(),
+        let check = PreflightRunner {
+            declarative_file: declared.as_deref(),
             must_start: true,
             ..self.preflight_check(&cli, &environment, &directory, Preflight::Parse)
         };
-        let checked = check.load(&conf.text).await?;
+        let checked = check.test_conf(&conf.text).await?;
         // Without a started Kong, the test says nothing about the next start.
-        checked.gap().map_or(Ok(()), Err)
+        checked.into_warning().map_or(Ok(()), Err)
     }
 }

@@ -260,7 +260,7 @@ impl Kong {
         }
 
         let started_at = Instant::now();
-        let counters = api.answers().await.ok().flatten();
+        let counters = api.scrape_responses().await.ok().flatten();
         self.gauges.lock().record_scrape(Scrape {
             started_at,
             duration: started_at.elapsed(),

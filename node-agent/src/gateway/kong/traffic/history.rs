@@ -10,7 +10,7 @@ use kctl_shared::timeline::Counts;
 use super::log_files::{lines, read_chunks};
 use super::responses::AccessLog;
 use super::{Sampler, has_proxy};
-use crate::gateway::Past;
+use crate::gateway::LogHistory;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::kong::Kong;
 use crate::gateway::logs::entry;
@@ -23,8 +23,7 @@ const HISTORY_MS: u64 = 600_000;
 
 impl Kong {
     /// Whether the agent can tell from Kong's logs if it had traffic a moment ago.
-    // RENAME: has_traffic_history
-    pub fn knows_past(&self) -> bool {
+    pub fn has_traffic_history(&self) -> bool {
         let sampler = self.sampler.lock();
         sampler.has_history || sampler.worker_set.is_none()
     }
@@ -35,7 +34,7 @@ impl Kong {
         sampler: &mut Sampler,
         prepared: &KongEnv,
         tree: &ProcessTree,
-    ) -> Past {
+    ) -> LogHistory {
         let answers = sampler.access_log.as_mut().and_then(read_responses);
         sampler.has_history = answers.is_some() || !has_proxy(prepared);
 
@@ -46,10 +45,10 @@ impl Kong {
 
         let reloaded_at = self
             .state_file
-            .memory()
-            .reloaded(tree)
+            .snapshot()
+            .last_reload_ticks(tree)
             .map(process::time_of);
-        Past {
+        LogHistory {
             answers: answers.unwrap_or_default(),
             errors,
             reloaded_at,

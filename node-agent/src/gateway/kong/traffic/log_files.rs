@@ -56,10 +56,10 @@ impl LogPaths {
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
         "/dev/stdout" => Stream::Output
-            .copy()
+            .copy_path()
             .unwrap_or_else(|| format!("/proc/{master}/fd/1").into()),
         "/dev/stderr" | "stderr" => Stream::Error
-            .copy()
+            .copy_path()
             .unwrap_or_else(|| format!("/proc/{master}/fd/2").into()),
         name => log_file::locate(prefix, name).unwrap_or_default(),
     }

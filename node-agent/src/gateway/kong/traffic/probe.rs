@@ -50,7 +50,7 @@ impl Kong {
             Ok(response) => Ok(response.status().as_u16()),
             Err(error) => Err(proxy
                 .explain_certificate_error(&error)
-                .unwrap_or_else(|| http::reason(&error.without_url()))),
+                .unwrap_or_else(|| http::failure_reason(&error.without_url()))),
         }
     }
 }

@@ -106,7 +106,7 @@ impl Sampler {
     pub(super) fn watch_servers(&mut self, prepared: &KongEnv) {
         self.servers = plugin_servers::of(prepared)
             .into_iter()
-            .filter_map(|server| server.own())
+            .filter_map(|server| server.managed_server())
             .map(|server| {
                 let previous = self.servers.iter().find(|watched| watched.server == server);
                 let exit_count = previous.and_then(|watched| watched.exit_count);
@@ -173,9 +173,9 @@ impl Sampler {
                     } else if let Some(error) = uncaught::parse(entry, version, &self.modules) {
                         sample.errors.push(error);
                     } else {
-                        sample.crashes.extend(error_log::crash(entry, master));
+                        sample.crashes.extend(error_log::parse_crash(entry, master));
                         if sample.logged.len() < MAX_PLUGIN_LINES {
-                            sample.logged.extend(uncaught::logged(entry));
+                            sample.logged.extend(uncaught::parse_plugin_log(entry));
                         }
                     }
                 }
@@ -201,7 +201,7 @@ impl Sampler {
                 new_exits.push(ServerExit {
                     plugin: server.plugin.clone(),
                     release: server.digest,
-                    words: format!("its server {}", exits.last),
+                    message: format!("its server {}", exits.last),
                 });
             }
         }

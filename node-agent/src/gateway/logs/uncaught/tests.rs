@@ -23,7 +23,7 @@ fn parse_error(text: &str) -> Option<String> {
     assert_eq!(error.pid, 77);
     Some(format!(
         "{} {}:{} {}",
-        error.plugin, error.file, error.line, error.words
+        error.plugin, error.file, error.line, error.message
     ))
 }
 

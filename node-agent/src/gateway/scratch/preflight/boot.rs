@@ -15,7 +15,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
-use super::Trial;
+use super::PreflightRunner;
 use super::settings::Settings;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::admin_api::listen::Endpoint;
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later, so a start is retried with other ports.
 const MAX_ATTEMPTS: usize = 3;
 
-impl Trial<'_> {
+impl PreflightRunner<'_> {
     /// Runs the boot check. No process of the scratch Kong is left afterwards.
     pub(super) async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
         let mut attempt = 1;
@@ -55,7 +55,7 @@ impl Trial<'_> {
         kong.start(settings).await?;
 
         let api = kong.admin_api();
-        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.limit).await;
+        let first_answer = wait_for_admin_api(&api, &scratch.prefix(), self.timeout).await;
         let logged_errors = kong.read_error_log();
         let init_failure = find_init_failure(&logged_errors);
         if let Err(failure) = first_answer {
@@ -64,7 +64,7 @@ impl Trial<'_> {
             );
         }
 
-        if let Some((schema_store, plugins)) = self.learns {
+        if let Some((schema_store, plugins)) = self.save_schemas {
             schema_store.learn(&api, plugins).await;
         }
         match self.validate_existing_configs(&api).await {
@@ -76,14 +76,19 @@ impl Trial<'_> {
     }
 
     async fn validate_existing_configs(&self, api: &AdminApi) -> Result<(), Failure> {
-        try_join_all(self.stored.iter().map(|configs| configs.validate(api))).await?;
+        try_join_all(
+            self.existing_configs
+                .iter()
+                .map(|configs| configs.validate(api)),
+        )
+        .await?;
         Ok(())
     }
 }
 
 /// One attempt to run a Kong in a scratch prefix.
 struct ScratchKong<'a> {
-    check: &'a Trial<'a>,
+    check: &'a PreflightRunner<'a>,
     scratch: &'a Scratch,
     listeners: Listeners,
     secret: Secret,
@@ -95,7 +100,7 @@ struct ScratchKong<'a> {
 impl<'a> ScratchKong<'a> {
     /// Chooses the ports and the secret, and writes kong.conf.
     fn configure(
-        check: &'a Trial<'a>,
+        check: &'a PreflightRunner<'a>,
         scratch: &'a Scratch,
         settings: &Settings,
     ) -> Result<Self, Failure> {
@@ -103,7 +108,7 @@ impl<'a> ScratchKong<'a> {
         let secret = Secret::generate();
 
         let mut config = settings.for_boot(&listeners);
-        if check.dialect.injects() {
+        if check.dialect.can_inject_directives() {
             for server in ["admin", "status", "proxy"] {
                 let (key, value) = secret.setting(server);
                 config.set(&key, value);
@@ -138,7 +143,8 @@ impl<'a> ScratchKong<'a> {
     /// Whether nginx's configuration must be rewritten, because Kong's settings are not enough.
     fn needs_isolation(&self, settings: &Settings) -> bool {
         let dialect = &self.check.dialect;
-        let cannot_inject_secret = !dialect.injects() && dialect.takes == ReloadMethod::Reload;
+        let cannot_inject_secret =
+            !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload;
         self.cli.template.is_some() || settings.nginx_needs_isolation || cannot_inject_secret
     }
 
@@ -193,18 +199,18 @@ impl<'a> ScratchKong<'a> {
         let args = [command, "-c", &conf, "-p", &prefix.to_string_lossy()];
         let output = self
             .cli
-            .run(&args, &self.environment, self.check.limit)
+            .run(&args, &self.environment, self.check.timeout)
             .await?;
         if output.succeeded() {
             return Ok(());
         }
-        let code = load_failure_code(&output.words(), Code::PREFLIGHT_FAILED);
-        Err(Failure::new(code, output.quoted()))
+        let code = load_failure_code(&output.error_message(), Code::PREFLIGHT_FAILED);
+        Err(Failure::new(code, output.failure_reason()))
     }
 
     fn admin_api(&self) -> AdminApi {
         let endpoint = Endpoint::plain(([127, 0, 0, 1], self.listeners.admin_port).into());
-        AdminApi::new(endpoint, self.check.limit).with_secret(self.secret.clone())
+        AdminApi::new(endpoint, self.check.timeout).with_secret(self.secret.clone())
     }
 
     fn read_error_log(&self) -> Vec<LoggedError> {

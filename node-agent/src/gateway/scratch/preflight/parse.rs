@@ -12,7 +12,7 @@ use kctl_shared::spec::{Failure, PreflightCheck};
 use serde_json::json;
 
 use super::settings::Settings;
-use super::{Checked, Trial, existing_configs};
+use super::{Checked, PreflightRunner, existing_configs};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
@@ -28,7 +28,7 @@ pub(super) enum ParseOutcome {
     PluginsRejected(String),
 }
 
-impl Trial<'_> {
+impl PreflightRunner<'_> {
     /// Runs the parse check. An error means that it could not run.
     pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli)?;
@@ -66,36 +66,36 @@ impl Trial<'_> {
     ) -> Result<Option<String>, Failure> {
         // All nodes of a group run this at the same moment, so their clients come first.
         let cli = Cli {
-            gives_way: true,
+            has_low_priority: true,
             ..self.cli_without_variables()
         };
         let file = file.to_string_lossy();
         let conf = conf.to_string_lossy();
         let prefix = scratch.prefix().to_string_lossy().into_owned();
         let args = ["config", "parse", &file, "-c", &conf, "-p", &prefix];
-        let output = cli.run(&args, &config.environment, self.limit).await?;
+        let output = cli.run(&args, &config.environment, self.timeout).await?;
 
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         if output.succeeded() && output.stdout.contains("parse successful") {
             return Ok(None);
         }
-        Ok(Some(output.quoted()))
+        Ok(Some(output.failure_reason()))
     }
 
     /// Finds or writes a declarative file with the node's configurations; `None` if it has none.
     fn provide_configs_file(&self, scratch: &Scratch) -> Result<Option<PathBuf>, Failure> {
         if self.has_configs_outside_file() {
-            let mut document = existing_configs::to_declarative(self.stored);
+            let mut document = existing_configs::to_declarative(self.existing_configs);
             document["_format_version"] = json!(self.dialect.format_version);
             return scratch
                 .write("stored.json", document.to_string().as_bytes())
                 .map(Some);
         }
 
-        let Some(file) = self.declared else {
+        let Some(file) = self.declarative_file else {
             return Ok(None);
         };
-        let Some(new_text) = self.refitted else {
+        let Some(new_text) = self.new_declarative_text else {
             return Ok(Some(file.to_owned()));
         };
         // Older Kongs choose the format by the file's extension.
@@ -108,9 +108,9 @@ impl Trial<'_> {
 
     /// Whether there are configurations to check, and no declarative file that has them.
     fn has_configs_outside_file(&self) -> bool {
-        self.declared.is_none()
+        self.declarative_file.is_none()
             && self
-                .stored
+                .existing_configs
                 .iter()
                 .any(|configs| !configs.entities.is_empty())
     }
@@ -139,7 +139,7 @@ impl Trial<'_> {
             ParseOutcome::Passed => parse_only.to_owned(),
             ParseOutcome::ConfigsRejected(reason) => {
                 if self.has_configs_outside_file() {
-                    existing_configs::check_parse_error(self.stored, &reason)?;
+                    existing_configs::check_parse_error(self.existing_configs, &reason)?;
                 }
                 format!("{parse_only}, and did not check their configurations")
             }

@@ -10,7 +10,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::Trial;
+use super::PreflightRunner;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::identity::{Identity, Source};
 use crate::gateway::installation::resolve;
@@ -67,9 +67,9 @@ pub(super) struct Settings {
 
 impl Settings {
     /// The settings for a preflight of `conf`, the text of a kong.conf.
-    pub fn new(check: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
+    pub fn new(check: &PreflightRunner<'_>, conf: &[u8]) -> Result<Self, Failure> {
         let dialect = &check.dialect;
-        let directory = check.directory;
+        let directory = check.working_dir;
         let variables = collect_variables(check, conf);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(
@@ -86,7 +86,7 @@ impl Settings {
         }
         let setting = |key: &str| node_settings.get(key).map_or("", String::as_str);
 
-        let needs_database = dialect.trials == PreflightSupport::BootOnDatabase;
+        let needs_database = dialect.preflight_support == PreflightSupport::BootOnDatabase;
         let datastore = if needs_database {
             Datastore::NodeDatabase
         } else {
@@ -94,7 +94,7 @@ impl Settings {
         };
         let servers =
             plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
-        let servers = Vec::from_iter(servers.into_iter().map(PluginServer::passive));
+        let servers = Vec::from_iter(servers.into_iter().map(PluginServer::with_passive_query));
 
         let mut inherited = ScratchConfig::from_node(&conf, &variables, datastore);
         inherited.add_query_only_servers(&servers, directory);
@@ -190,11 +190,11 @@ impl Settings {
 }
 
 /// All variables of the node's Kong, with absolute Lua paths.
-fn collect_variables(check: &Trial<'_>, conf: &[u8]) -> Environment {
+fn collect_variables(check: &PreflightRunner<'_>, conf: &[u8]) -> Environment {
     let mut variables = check.cli.variables.clone();
     variables.extend(plugins_variables(&check.cli.identity));
     variables.extend(check.environment.clone());
-    resolve::spelled_out(&variables, conf, check.dialect.grammar, check.directory)
+    resolve::with_absolute_lua_path(&variables, conf, check.dialect.grammar, check.working_dir)
 }
 
 /// Whether the agent's variables stand in for those of Kong, which it cannot read.
@@ -222,7 +222,7 @@ fn find_lua_plugins(
     directory: &Path,
     dialect: &Dialect,
 ) -> Vec<String> {
-    let lua_path = format!("{lua_path};{}", resolve::BUILTIN);
+    let lua_path = format!("{lua_path};{}", resolve::BUILTIN_LUA_PATH);
     let has_handler = |name: &str| {
         resolve::resolve(
             &lua_path,
@@ -233,7 +233,7 @@ fn find_lua_plugins(
     };
     let names = plugins.split(',').map(str::trim);
     names
-        .filter(|name| *name == "bundled" || dialect.has(name) || has_handler(name))
+        .filter(|name| *name == "bundled" || dialect.bundles(name) || has_handler(name))
         .map(str::to_owned)
         .collect()
 }

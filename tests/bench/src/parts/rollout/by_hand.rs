@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::kong_nodes::{run_kong, str_field};
 use kctl_tests::process::{signal, stop};
-use kctl_tests::shapes::{kong, text};
 use serde_json::Value;
 
 use crate::harness::node::{Workers, master_pid};
@@ -33,9 +33,9 @@ impl ByHand {
     /// Copies the files of `source`, edits kong.conf, runs `kong prepare` and `kong reload`, and waits for the new version.
     pub fn install(&self, source: &Path, name: &str, version: &str) {
         for node in &self.nodes {
-            let conf = text(node, "conf");
-            let prefix = text(node, "prefix");
-            let plugin_dir = self.cluster.temp().join(text(node, "id"));
+            let conf = str_field(node, "conf");
+            let prefix = str_field(node, "prefix");
+            let plugin_dir = self.cluster.temp().join(str_field(node, "id"));
             let copy_status = Command::new("cp")
                 .arg("-rT")
                 .arg(source)
@@ -45,9 +45,9 @@ impl ByHand {
             assert!(copy_status.success());
             enable_in_conf(conf, name, &plugin_dir);
 
-            kong(node, &["prepare", "-c", conf, "-p", prefix]);
+            run_kong(node, &["prepare", "-c", conf, "-p", prefix]);
             self.reload(node, name, version, || {
-                drop(kong(node, &["reload", "-c", conf, "-p", prefix]))
+                drop(run_kong(node, &["reload", "-c", conf, "-p", prefix]))
             });
         }
     }
@@ -55,20 +55,20 @@ impl ByHand {
     /// Sends SIGHUP and waits for the new workers. No way of changing a plugin can be faster.
     pub fn signal(&self, name: &str, version: &str) {
         for node in &self.nodes {
-            let master = master_pid(Path::new(text(node, "prefix"))).unwrap();
+            let master = master_pid(Path::new(str_field(node, "prefix"))).unwrap();
             self.reload(node, name, version, || signal(&master.into(), "HUP"));
         }
     }
 
     /// Calls `trigger`, then waits until all workers are new and the Admin API names `version`.
     fn reload(&self, node: &Value, name: &str, version: &str, trigger: impl FnOnce()) {
-        let prefix = Path::new(text(node, "prefix"));
+        let prefix = Path::new(str_field(node, "prefix"));
         let old_workers = Workers::of(prefix).serving;
         trigger();
 
         let start = Instant::now();
         while !Workers::of(prefix).have_replaced(&old_workers, old_workers.len())
-            || self.cluster.loaded(node, name).as_deref() != Some(version)
+            || self.cluster.loaded_version(node, name).as_deref() != Some(version)
         {
             assert!(
                 start.elapsed() < TIMEOUT,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kctl_net::network::{Dialer, Io, IoFuture, Listener, Network, Tcp, dialer};
 use kctl_net::tls::{Authority, provider};
 use kctl_tests::fleet::members::TIMEOUTS;
-use kctl_tests::members::Members;
+use kctl_tests::raft_members::Members;
 use kctl_tests::resources::ChildGuard;
 use kctl_tests::wait::until_async;
 use rustls::pki_types::pem::PemObject as _;

@@ -139,7 +139,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         assert!(!failure.message.contains('\n'), "{failure}");
         assert_eq!(node.footprint(), footprint, "{code}");
     }
-    assert_eq!(kong.proven(&good).await, Ok(()));
+    assert_eq!(kong.prove_running(&good).await, Ok(()));
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready(), ready);
-    assert_eq!(kong.proven(&good).await, Ok(()));
+    assert_eq!(kong.prove_running(&good).await, Ok(()));
 
     // Nor does parsing load `api.lua`.
     let valid_handler = handler("1.2.0", "");
@@ -181,7 +181,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready(), ready);
-    assert_eq!(kong.proven(&good).await, Ok(()));
+    assert_eq!(kong.prove_running(&good).await, Ok(()));
 
     // An agent that is configured to start a scratch Kong finds both errors, even if it is only
     // asked to parse.
@@ -242,7 +242,7 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
     let mut record: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     record["proof"] = Value::Null;
     fs::write(path, record.to_string()).unwrap();
-    assert_eq!(node.gateway().proven(&good).await, Ok(()));
+    assert_eq!(node.gateway().prove_running(&good).await, Ok(()));
 }
 
 #[tokio::test]
@@ -265,7 +265,7 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
     assert_eq!(failure.code, Code::PLUGIN_SYNTAX_ERROR, "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready(), ready);
-    assert_eq!(kong.proven(&no_plugin).await, Ok(()));
+    assert_eq!(kong.prove_running(&no_plugin).await, Ok(()));
 }
 
 #[tokio::test]

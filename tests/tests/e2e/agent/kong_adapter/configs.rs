@@ -29,7 +29,7 @@ struct FakeLeader;
 
 #[async_trait::async_trait]
 impl Exchange for FakeLeader {
-    async fn set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
+    async fn fetch_set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
         let set = json!({"entries": [{"name": "hello", "id": CONFIG_ID, "config": {}}], "owned": [CONFIG_ID], "changed": [CONFIG_ID]});
         Ok(serde_json::from_str(&set.to_string()).unwrap())
     }
@@ -38,11 +38,11 @@ impl Exchange for FakeLeader {
         Ok(())
     }
 
-    async fn question(&self, _: u64) -> Result<Question, Failure> {
+    async fn fetch_question(&self, _: u64) -> Result<Question, Failure> {
         unreachable!("the rounds ask no questions")
     }
 
-    async fn answer(&self, _: u64, _: Result<Answer, Failure>) -> Result<(), Failure> {
+    async fn send_answer(&self, _: u64, _: Result<Answer, Failure>) -> Result<(), Failure> {
         unreachable!("the rounds ask no questions")
     }
 }

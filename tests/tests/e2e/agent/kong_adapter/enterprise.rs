@@ -61,7 +61,7 @@ async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
     // The preflight falls back to parsing, and the node reports that limitation.
     let first = node.write_plugin("hello", "1.0.0", "");
     boot_preflight(&kong, &first).await.unwrap();
-    let limits = kong.observe().await.limits;
+    let limits = kong.observe().await.warnings;
     assert!(
         limits
             .iter()
@@ -97,7 +97,7 @@ async fn without_a_licence_the_preflight_only_parses_and_the_node_reports_it() {
         assert_eq!(verdict.map(drop).map_err(|failure| failure.code), expected);
     }
 
-    let limits = kong.observe().await.limits;
+    let limits = kong.observe().await.warnings;
     assert!(
         limits
             .iter()

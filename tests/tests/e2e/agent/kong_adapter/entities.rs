@@ -225,7 +225,7 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
     assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED, "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready().0, 200);
-    assert_eq!(kong.proven(&wanted).await, Ok(()));
+    assert_eq!(kong.prove_running(&wanted).await, Ok(()));
 
     // If the entity exists from the beginning, the agent changes nothing.
     let failure = expect_waiting(enact(&kong, &no_plugin, &wanted).await);

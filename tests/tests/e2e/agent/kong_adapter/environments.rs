@@ -259,5 +259,5 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
 
     let failure = expect_rolled_back(enact(&kong, &unreadable_release, &wanted).await);
     eprintln!("{failure}");
-    assert_eq!(kong.proven(&wanted).await, Ok(()));
+    assert_eq!(kong.prove_running(&wanted).await, Ok(()));
 }

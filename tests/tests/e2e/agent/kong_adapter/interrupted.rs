@@ -45,7 +45,7 @@ async fn a_killed_agent_finishes_the_change() {
         let kong = node.gateway();
         assert_eq!(enact(&kong, to, from).await, Ok(()), "step {step}");
         assert_eq!(node.loaded("hello").is_some(), step % 2 == 0);
-        assert_eq!(kong.proven(to).await, Ok(()));
+        assert_eq!(kong.prove_running(to).await, Ok(()));
     }
     assert_eq!(node.read_conf(), original);
 
@@ -69,5 +69,5 @@ async fn an_interrupted_prepare_does_not_prevent_the_next_change() {
     let kong = node.gateway();
     enact(&kong, &no_plugin, &wanted).await.unwrap();
     assert_eq!(node.loaded("hello"), None);
-    assert_eq!(kong.proven(&no_plugin).await, Ok(()));
+    assert_eq!(kong.prove_running(&no_plugin).await, Ok(()));
 }

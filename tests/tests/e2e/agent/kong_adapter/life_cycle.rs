@@ -4,7 +4,7 @@ use kctl_node_agent::gateway::{Changes as _, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_tests::process::kill;
-use kctl_tests::wait::{saw, until_async};
+use kctl_tests::wait::{record_observation, until_async};
 use serde_json::json;
 
 use super::parse_preflight;
@@ -21,7 +21,7 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
     assert_eq!(node.read_conf(), conf);
     enact(&kong, &wanted, &no_plugin).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
-    assert_eq!(kong.proven(&wanted).await, Ok(()));
+    assert_eq!(kong.prove_running(&wanted).await, Ok(()));
 
     // Repeating the change does nothing and sends no SIGHUP. Another agent on the same node sees the same state.
     let workers = node.workers();
@@ -54,7 +54,7 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
     let workers = node.workers();
     let second = node.write_plugin("hello", "1.0.0", "local changed = true");
     assert_eq!(
-        kong.proven(&second).await.unwrap_err().code,
+        kong.prove_running(&second).await.unwrap_err().code,
         Code::NOT_CONFIGURED
     );
     enact(&kong, &second, &first).await.unwrap();
@@ -68,7 +68,7 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
         .join("kong/plugins/hello/handler.lua");
     std::fs::write(handler_file, handler("1.0.0", "-- tampered")).unwrap();
     assert_eq!(
-        kong.proven(&second).await.unwrap_err().code,
+        kong.prove_running(&second).await.unwrap_err().code,
         Code::FILES_CHANGED
     );
 }
@@ -138,7 +138,7 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
 
     // The second foreign reload may still be running.
     until_async("the proof", || async {
-        saw(kong.proven(&wanted).await).ok()
+        record_observation(kong.prove_running(&wanted).await).ok()
     })
     .await;
 }
@@ -166,10 +166,10 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     ]);
     assert!(output.status.success(), "{output:?}");
     assert_eq!(
-        kong.proven(&first).await.unwrap_err().code,
+        kong.prove_running(&first).await.unwrap_err().code,
         Code::NOT_CONFIGURED
     );
-    assert!(kong.proven(&second).await.is_err());
+    assert!(kong.prove_running(&second).await.is_err());
 
     // Kong replaces killed workers by new ones with the old code. They are newer than the prepared configuration.
     let workers = node.workers();
@@ -189,7 +189,9 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
 
     // A worker that was just started does not have its process title yet.
     let code = until_async("the titles of the workers", || async {
-        let code = saw(kong.proven(&second).await).unwrap_err().code;
+        let code = record_observation(kong.prove_running(&second).await)
+            .unwrap_err()
+            .code;
         (code != Code::WORKER_GENERATION_INCOMPLETE).then_some(code)
     })
     .await;
@@ -265,7 +267,7 @@ async fn the_link_dir_of_old_workers_stays_in_use() {
     allow_response.send(()).unwrap();
     assert_eq!(request.join().unwrap().0, 200);
     until_async("the old workers to end", || async {
-        let observation = saw(kong.observe().await);
+        let observation = record_observation(kong.observe().await);
         let is_in_use = observation
             .old_link_dirs
             .contains(first.link_dir.as_ref().unwrap());

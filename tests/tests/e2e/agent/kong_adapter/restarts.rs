@@ -24,7 +24,7 @@ async fn assert_changes_restart_kong(node: &Node) {
     let second_master = node.pid().unwrap();
     assert_ne!(second_master, first_master, "the master must be new");
     assert!(node.has_loaded("hello"));
-    assert_eq!(kong.proven(&wanted).await, Ok(()));
+    assert_eq!(kong.prove_running(&wanted).await, Ok(()));
 
     let observation = kong.observe().await;
     assert_eq!(observation.facts.state, KongState::Running);
@@ -40,7 +40,7 @@ async fn assert_changes_restart_kong(node: &Node) {
     );
     assert!(
         observation
-            .limits
+            .warnings
             .iter()
             .any(|l| l.code == Code::APPLIED_BY_RESTART),
         "{observation:?}"
@@ -55,7 +55,7 @@ async fn assert_changes_restart_kong(node: &Node) {
     enact(&kong, &no_plugin, &wanted).await.unwrap();
     assert!(!node.has_loaded("hello"));
     assert_ne!(node.pid(), Some(second_master));
-    assert_eq!(kong.proven(&no_plugin).await, Ok(()));
+    assert_eq!(kong.prove_running(&no_plugin).await, Ok(()));
     assert_eq!(node.read_conf(), original);
     assert_eq!(node.reload_count(), 0);
 }
@@ -111,7 +111,11 @@ async fn a_failed_change_is_rolled_back_by_another_restart() {
         assert_ne!(node.pid(), Some(first_master), "{broken_code}");
         assert_eq!(node.loaded("hello"), None);
         assert_eq!(node.read_conf(), original, "{broken_code}");
-        assert_eq!(kong.proven(&no_plugin).await, Ok(()), "{broken_code}");
+        assert_eq!(
+            kong.prove_running(&no_plugin).await,
+            Ok(()),
+            "{broken_code}"
+        );
     }
     assert_eq!(node.reload_count(), 0);
 }
@@ -163,7 +167,7 @@ async fn a_killed_agent_finishes_the_change() {
             }
         }
         assert_eq!(node.loaded("hello").is_some(), step % 2 == 0);
-        assert_eq!(kong.proven(to).await, Ok(()));
+        assert_eq!(kong.prove_running(to).await, Ok(()));
     }
     assert_eq!(node.read_conf(), original);
     assert_eq!(node.reload_count(), 0);

@@ -235,7 +235,7 @@ async fn without_enough_memory_the_preflight_only_parses_and_the_node_reports_it
     let wanted = node.write_plugin("hello", "1.0.0", "");
     let check = kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await;
     assert_eq!(check, Ok(PreflightCheck::Parsed));
-    let limits = kong.observe().await.limits;
+    let limits = kong.observe().await.warnings;
     assert!(
         limits
             .iter()

@@ -162,10 +162,10 @@ fn the_doctor_repairs_only_with_the_template() {
     };
 
     let output = run_doctor_fix(&[]);
-    assert!(output.out.contains("NGINX_CONF_DIFFERS"), "{output:?}");
+    assert!(output.stdout.contains("NGINX_CONF_DIFFERS"), "{output:?}");
     assert!(node.read_conf().contains('"'), "{output:?}");
     let output = run_doctor_fix(&["--nginx-conf", template.to_str().unwrap()]);
-    assert!(output.out.contains("✔ fixed"), "{output:?}");
+    assert!(output.stdout.contains("✔ fixed"), "{output:?}");
     assert!(!node.read_conf().contains('"'), "{output:?}");
     assert_added_server_listens(&node, port);
 }

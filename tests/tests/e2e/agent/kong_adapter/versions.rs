@@ -70,7 +70,7 @@ async fn assert_life_cycle(version: &str) {
     // Before 0.11 the agent restarts Kong instead of reloading it.
     let can_reload = node.is_at_least(0, 11);
     let reports_restart = observation
-        .limits
+        .warnings
         .iter()
         .any(|limit| limit.code == Code::APPLIED_BY_RESTART);
     assert_eq!(reports_restart, !can_reload, "{version}");
@@ -80,7 +80,7 @@ async fn assert_life_cycle(version: &str) {
     enact(&kong, &first, &no_plugin).await.unwrap();
     assert_eq!(node.pid(), pid, "{version}");
     enact(&kong, &second, &first).await.unwrap();
-    assert_eq!(kong.proven(&second).await, Ok(()), "{version}");
+    assert_eq!(kong.prove_running(&second).await, Ok(()), "{version}");
     let has_same_master = node.pid() == pid;
     assert_eq!(has_same_master, can_reload, "{version}");
 
@@ -120,7 +120,7 @@ async fn assert_broken_plugin_fails(version: &str) {
         assert!(
             kong.observe()
                 .await
-                .limits
+                .warnings
                 .iter()
                 .any(|l| l.code == Code::NO_PREFLIGHT),
             "{version}"

@@ -50,7 +50,7 @@ impl SmallDiskNode {
 
     /// Requests a plugin with `count` additional files of `size` bytes each.
     fn request_plugin(&mut self, count: usize, size: usize) -> ReleaseRef {
-        let sources = plugins::good(&self.fixture.dir.path("sources"), "big", "1.0.0");
+        let sources = plugins::working(&self.fixture.dir.path("sources"), "big", "1.0.0");
         let lua = sources.join("kong/plugins/big");
         for number in 0..count {
             let text = format!("return {number} --{}", "x".repeat(size));
@@ -171,7 +171,7 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
     assert_eq!(reason.code, Code::DISK_FULL);
 
     let path = node.fixture.dir.lua_dir();
-    let free = node.disk.free();
+    let free = node.disk.free_bytes();
     let expected_message = format!(
         "{} has only {free} bytes free, so nothing was changed; free some space",
         path.display()

@@ -58,7 +58,7 @@ impl Machine {
         let node = Node::started("plugins = bundled # ours come after\n");
         let dir = AgentDir::create(&node);
         let releases = ["1.0.0", "2.0.0"]
-            .map(|version| dir.publish(&plugins::good(&dir.path("sources"), PLUGIN, version)));
+            .map(|version| dir.publish(&plugins::working(&dir.path("sources"), PLUGIN, version)));
         let original_conf = node.read_conf();
         Self {
             node,

@@ -95,7 +95,7 @@ pub fn assert_served(gateway: &Gateway, model: &Model) {
     }
 
     // The plugin in Go does not tell its version to clients.
-    let loaded = gateway.cluster().loaded(&gateway.nodes[0], NAME);
+    let loaded = gateway.cluster().loaded_version(&gateway.nodes[0], NAME);
     assert_eq!(
         loaded,
         model.release().map(Release::version),
@@ -154,7 +154,7 @@ pub fn assert_commands_parse(text: &str) {
         kctl.args(command.split(' '))
             .args(["-o", "sarif"])
             .env("KCTL_LOCAL_DIR", "/dev/null/local");
-        let error = KctlOutput::from(kctl.output().unwrap()).err;
+        let error = KctlOutput::from(kctl.output().unwrap()).stderr;
         let has_parsed = error.contains("FORMAT_UNKNOWN") || error.contains("STATE_DIR");
         assert!(
             has_parsed,

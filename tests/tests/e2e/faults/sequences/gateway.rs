@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
-use kctl_tests::lone::LoneKong;
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::local_kong::LocalKong;
 use kctl_tests::packaged::{Master, PackagedNode, can_switch_users};
-use kctl_tests::shapes::{reshape, text};
 use kctl_tests::until;
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ const LOG_LINES: usize = 40;
 enum Kongs {
     Cluster(Cluster),
     /// One Kong without an agent, for `--local`.
-    Lone(LoneKong),
+    Lone(LocalKong),
 }
 
 pub struct Gateway {
@@ -61,7 +61,7 @@ impl Gateway {
 
         let kongs = match setup.control {
             Control::Cluster => Kongs::Cluster(cluster),
-            Control::Local => Kongs::Lone(LoneKong::of(cluster)),
+            Control::Local => Kongs::Lone(LocalKong::from_cluster(cluster)),
         };
         let mut gateway = Self {
             setup,
@@ -88,7 +88,7 @@ impl Gateway {
 
     /// Gives the nodes the users and file owners that Kong's package sets up.
     fn convert_to_packaged(&mut self, master: Master) {
-        let convert = |node| PackagedNode::convert(self.cluster(), text(node, "id"), master);
+        let convert = |node| PackagedNode::convert(self.cluster(), str_field(node, "id"), master);
         self.packaged = self.nodes.iter().map(convert).collect();
         self.nodes = self
             .packaged
@@ -103,7 +103,7 @@ impl Gateway {
 
     pub fn cluster(&self) -> &Cluster {
         match &self.kongs {
-            Kongs::Cluster(cluster) | Kongs::Lone(LoneKong { cluster, .. }) => cluster,
+            Kongs::Cluster(cluster) | Kongs::Lone(LocalKong { cluster, .. }) => cluster,
         }
     }
 
@@ -130,14 +130,14 @@ impl Gateway {
     pub fn restart(&self) {
         self.packaged.iter().for_each(PackagedNode::upgrade_package);
         for node in &self.nodes {
-            reshape(node, &[]);
+            restart_with_settings(node, &[]);
         }
         self.wait_until_ready();
     }
 
     fn wait_until_ready(&self) {
         for node in self.proxies() {
-            let url = format!("{}/{}", text(node, "proxy"), websockets::ROUTE);
+            let url = format!("{}/{}", str_field(node, "proxy"), websockets::ROUTE);
             // Many answers in a row, because each may come from another worker.
             until("all workers to have the routes", || {
                 (0..10)
@@ -165,7 +165,7 @@ impl Gateway {
         logs.extend(
             self.nodes
                 .iter()
-                .map(|node| Path::new(text(node, "prefix")).join("logs/error.log")),
+                .map(|node| Path::new(str_field(node, "prefix")).join("logs/error.log")),
         );
         for log in logs {
             let content = fs::read_to_string(&log).unwrap_or_default();
@@ -194,7 +194,7 @@ fn configure(node: &Value, setup: Setup) {
         ("db_update_frequency", "0.5"),
         ("worker_state_update_frequency", "0.5"),
     ];
-    let file = Path::new(text(node, "conf")).with_file_name("kong.yml");
+    let file = Path::new(str_field(node, "conf")).with_file_name("kong.yml");
     if setup.store == Store::DbLess {
         let mut content = format!(
             "_format_version: '3.0'\nservices:\n- {}\nroutes:\n",
@@ -210,7 +210,7 @@ fn configure(node: &Value, setup: Setup) {
             ("declarative_config", file.to_str().unwrap()),
         ]);
     }
-    reshape(node, &lines);
+    restart_with_settings(node, &lines);
 }
 
 fn service() -> Value {
@@ -233,7 +233,7 @@ fn routes(setup: Setup) -> impl Iterator<Item = Value> {
 
 /// Creates an entity through the node's Admin API.
 pub fn create(node: &Value, path: &str, body: Value) {
-    let url = format!("{}{path}", text(node, "admin"));
+    let url = format!("{}{path}", str_field(node, "admin"));
     let (status, answer) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
     assert_eq!(status, 201, "{path}: {answer}");
 }

@@ -89,7 +89,7 @@ impl User {
         );
         self.gateway
             .cluster()
-            .waits_for(NAME, "TOO_MANY_OLD_WORKERS");
+            .wait_for_reason(NAME, "TOO_MANY_OLD_WORKERS");
         checks::assert_served(&self.gateway, &self.model);
 
         self.kctl(&["operation", "abort", NAME], SUCCESS);
@@ -220,8 +220,11 @@ impl User {
         let line = format!("kctl {}", args.join(" "))
             .replace(self.gateway.cluster().temp().to_str().unwrap(), ".");
         self.command_lines.push(line.clone());
-        let KctlOutput { code, out, err } =
-            self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
+        let KctlOutput {
+            code,
+            stdout: out,
+            stderr: err,
+        } = self.gateway.kctl(&[args, &["--timeout", TIMEOUT]].concat());
         println!("$ {line}\n{err}{out}");
         assert_eq!(
             code, expected_code,
@@ -302,7 +305,7 @@ impl User {
     }
 
     fn start_clients(&self) -> Clients {
-        let clients = Clients::of(self.gateway.proxies());
+        let clients = Clients::start(self.gateway.proxies());
         until("traffic", || {
             (clients.fewest_requests() >= WARM_UP_REQUESTS).then_some(())
         });
@@ -311,7 +314,7 @@ impl User {
 
     fn harm_and_undo(&mut self, release: Release) {
         self.install(release, &["--no-traffic-check"], SUCCESS);
-        let _clients = Clients::of(self.gateway.proxies());
+        let _clients = Clients::start(self.gateway.proxies());
         until("status to name the harm", || {
             let status = self.gateway.status();
             checks::assert_fixes_parse(&status);
@@ -328,7 +331,9 @@ impl User {
             Control::Local => self.change_plugin(&args, IN_PROGRESS),
             Control::Cluster => {
                 self.change_plugin(&[&args[..], &["--detach"]].concat(), SUCCESS);
-                self.gateway.cluster().waits_for(NAME, "CANARY_PAUSED");
+                self.gateway
+                    .cluster()
+                    .wait_for_reason(NAME, "CANARY_PAUSED");
             }
         }
         self.kctl(&["operation", "abort", NAME], SUCCESS);

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::LazyLock;
 use std::thread;
 
-use kctl_tests::shapes::text;
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::wait::deadline;
 use serde_json::Value;
 
@@ -44,7 +44,8 @@ fn read_head(stream: &TcpStream) -> io::Result<String> {
 
 /// Sends a request through the node's proxy. Returns the connection, and the head of the answer.
 pub fn send(node: &Value, route: &str, headers: &str) -> (TcpStream, String) {
-    let mut stream = TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).unwrap();
+    let mut stream =
+        TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).unwrap();
     stream.set_read_timeout(Some(deadline())).unwrap();
     stream
         .write_all(format!("GET /{route} HTTP/1.1\r\nHost: kong\r\n{headers}\r\n").as_bytes())

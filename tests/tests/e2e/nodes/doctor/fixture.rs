@@ -104,7 +104,7 @@ pub fn doctor_with_bin(node: &Node, bin: &Path, args: &[&str]) -> (i32, Value) {
         .output()
         .unwrap()
         .into();
-    let report = serde_json::from_str(&output.out).unwrap_or_else(|e| panic!("{e}: {output:?}"));
+    let report = serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("{e}: {output:?}"));
     (output.code, report)
 }
 

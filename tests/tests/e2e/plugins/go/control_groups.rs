@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::KctlOutput;
-use kctl_tests::go::{self, Mode, NAME, RIGHT, answers, guard_route, processes, until_guarded};
-use kctl_tests::lone::LoneKong;
+use kctl_tests::go::{
+    self, EXPECTED_STATUSES, Mode, NAME, guard_route, probe_statuses, processes, wait_until_guarded,
+};
+use kctl_tests::kong_nodes::{stop_kong, str_field};
+use kctl_tests::local_kong::LocalKong;
 use kctl_tests::process::kill;
-use kctl_tests::shapes::{stop_kong, text};
 use kctl_tests::{plugins, skip, until};
 use procfs::process::Process;
 use serde_json::Value;
@@ -82,11 +84,11 @@ impl Unit {
         let start = [
             "start",
             "-c",
-            text(node, "conf"),
+            str_field(node, "conf"),
             "-p",
-            text(node, "prefix"),
+            str_field(node, "prefix"),
         ];
-        self.run("", Command::new(text(node, "kong")).args(start))
+        self.run("", Command::new(str_field(node, "kong")).args(start))
             .ok();
     }
 
@@ -110,7 +112,7 @@ impl Drop for Unit {
 
 /// A Kong in a unit, and a login beside it.
 struct Machine {
-    kong: LoneKong,
+    kong: LocalKong,
     kong_unit: Unit,
     login: Unit,
 }
@@ -121,7 +123,7 @@ impl Machine {
             return None;
         }
         let kong_unit = Unit::create()?;
-        let kong = LoneKong::start();
+        let kong = LocalKong::start();
         stop_kong(&kong.node);
         kong_unit.start_kong(&kong.node);
         Some(Self {
@@ -135,7 +137,7 @@ impl Machine {
     fn install_and_guard(&self, wrapper: &str) {
         self.install(wrapper, &go::build(self.kong.temp(), "1.0.0", Mode::Good));
         guard_route(&self.kong.node, NAME);
-        until_guarded(std::slice::from_ref(&self.kong.node));
+        wait_until_guarded(std::slice::from_ref(&self.kong.node));
     }
 
     fn install(&self, wrapper: &str, source: &Path) {
@@ -145,14 +147,14 @@ impl Machine {
                 .kong
                 .command(&["plugin", "install", source.to_str().unwrap()]),
         );
-        assert!(!output.err.contains("control group"), "{output:?}");
+        assert!(!output.stderr.contains("control group"), "{output:?}");
         output.ok();
     }
 
     #[track_caller]
     fn assert_outlives_login(&self) {
         self.login.stop();
-        assert_eq!(answers(&self.kong.node), RIGHT);
+        assert_eq!(probe_statuses(&self.kong.node), EXPECTED_STATUSES);
         assert!(!processes(self.kong.directory(), KEEPER).is_empty());
     }
 }
@@ -205,12 +207,15 @@ fn a_caller_that_may_not_move_the_server_lets_kong_start_it_or_warns() {
     let status = machine
         .login
         .run(&restricted, &machine.kong.command(&["status"]));
-    assert!(status.out.contains("PLUGIN_SERVER_MAY_END"), "{status:?}");
+    assert!(
+        status.stdout.contains("PLUGIN_SERVER_MAY_END"),
+        "{status:?}"
+    );
 
     // The next reload starts a new server in the right group.
     machine.install(
         &restricted,
-        &plugins::good(machine.kong.temp(), "hello", "1.0.0"),
+        &plugins::working(machine.kong.temp(), "hello", "1.0.0"),
     );
     machine.assert_outlives_login();
 }
@@ -228,7 +233,7 @@ fn the_server_outlives_the_unit_of_the_agent() {
     kong_unit.start_kong(node);
     agent_unit.add(&node["agent_pid"]);
     cluster
-        .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "hello", "1.0.0"))
         .ok();
 
     // The agent also starts the successor of a killed keeper.
@@ -241,5 +246,5 @@ fn the_server_outlives_the_unit_of_the_agent() {
     });
     agent_unit.stop();
     assert_eq!(wait_for_single_server(node), pids_before);
-    assert_eq!(answers(node), RIGHT);
+    assert_eq!(probe_statuses(node), EXPECTED_STATUSES);
 }

@@ -3,9 +3,12 @@
 
 use std::fs;
 
-use kctl_tests::go::{Mode, NAME, RIGHT, answers, processes, until_guarded, wrong_answers};
-use kctl_tests::process::{kill, until_ended};
-use kctl_tests::shapes::{kong, stop_kong, text};
+use kctl_tests::go::{
+    EXPECTED_STATUSES, Mode, NAME, probe_statuses, processes, wait_until_guarded,
+    wrong_statuses_during,
+};
+use kctl_tests::kong_nodes::{run_kong, stop_kong, str_field};
+use kctl_tests::process::{kill, wait_for_exit};
 use kctl_tests::until;
 
 use super::{
@@ -20,15 +23,17 @@ fn a_release_that_cannot_start_fails_before_any_reload() {
         return;
     };
     let state = || {
-        Vec::from_iter(
-            nodes
-                .iter()
-                .map(|node| (cluster.hups(node), conf(node), wait_for_single_server(node))),
-        )
+        Vec::from_iter(nodes.iter().map(|node| {
+            (
+                cluster.sighup_count(node),
+                conf(node),
+                wait_for_single_server(node),
+            )
+        }))
     };
     let before = state();
 
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         install(&cluster, "2.0.0", Mode::NoStart)
             .fails_with("does not start: it exited with code 1: ");
     });
@@ -43,20 +48,23 @@ fn a_release_that_panics_reaches_one_node_and_is_rolled_back() {
     };
 
     for (version, mode) in [("2.0.0", Mode::Panic), ("3.0.0", Mode::PanicSome)] {
-        let affected_nodes = wrong_answers(&nodes, || {
+        let affected_nodes = wrong_statuses_during(&nodes, || {
             let output = install(&cluster, version, mode);
             let expected_parts = ["PLUGIN_SERVER_DOWN", "panic: ", "(at main.go:"];
             assert_ne!(output.code, 0, "{output:?}");
             for part in expected_parts {
-                assert!(output.err.contains(part), "{part}: {output:?}");
+                assert!(output.stderr.contains(part), "{part}: {output:?}");
             }
         });
 
         // Only the clients of one node were affected.
         assert_eq!(affected_nodes.len(), 1, "{affected_nodes:?}");
-        assert_eq!(cluster.loaded_on(NAME), vec![Some("1.0.0".to_owned()); 3]);
+        assert_eq!(
+            cluster.loaded_versions(NAME),
+            vec![Some("1.0.0".to_owned()); 3]
+        );
         for node in &nodes {
-            assert_eq!(answers(node), RIGHT);
+            assert_eq!(probe_statuses(node), EXPECTED_STATUSES);
         }
     }
 }
@@ -70,7 +78,7 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     let ServerPids { server, keeper } = wait_for_single_server(node);
 
     // A new keeper takes the running server over from a killed one.
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         kill(&keeper.into());
         until("another keeper", || {
             (wait_for_single_server(node).keeper != keeper).then_some(())
@@ -95,14 +103,14 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     // An exit shows in the status, with the release.
     kill(&server.into());
     wait_for_status(&cluster, "my-auth 1.0.0 crashes: its server ");
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
 
     // The server does not need the agent.
     let server = wait_for_single_server(node).server;
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         kill(&node["agent_pid"]);
-        until_ended(&node["agent_pid"]);
-        until_guarded(&nodes);
+        wait_for_exit(&node["agent_pid"]);
+        wait_until_guarded(&nodes);
     });
     assert_eq!(affected_nodes, [].into());
 
@@ -111,7 +119,7 @@ fn the_server_outlives_its_keeper_and_the_agent_and_is_restarted() {
     until("another server", || {
         (wait_for_single_server(node).server != server).then_some(())
     });
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
 }
 
 #[test]
@@ -127,24 +135,24 @@ fn after_a_reboot_without_an_agent_the_first_request_is_checked() {
     stop_kong(node);
     for pid in [keeper, server].map(Into::into) {
         kill(&pid);
-        until_ended(&pid);
+        wait_for_exit(&pid);
     }
 
-    let kong_output = kong(
+    let kong_output = run_kong(
         node,
         &[
             "start",
             "-c",
-            text(node, "conf"),
+            str_field(node, "conf"),
             "-p",
-            text(node, "prefix"),
+            str_field(node, "prefix"),
         ],
     );
-    assert_eq!(answers(node), RIGHT, "{kong_output}");
+    assert_eq!(probe_statuses(node), EXPECTED_STATUSES, "{kong_output}");
 
     // The server inherited none of Kong's ports: with Kong stopped, nothing answers (status 0).
     stop_kong(node);
-    assert_eq!(answers(node), [0, 0]);
+    assert_eq!(probe_statuses(node), [0, 0]);
     assert_eq!(processes(lua_dir(node), KEEPER).len(), 1);
 }
 
@@ -155,7 +163,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
     };
     let node = &nodes[0];
     let original_conf = conf(node);
-    let reloads = cluster.hups(node);
+    let reloads = cluster.sighup_count(node);
     let lines = |conf: &str| std::collections::BTreeSet::from_iter(conf.lines().map(str::to_owned));
 
     // The agent restores a deleted setting without a reload.
@@ -163,7 +171,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
         .lines()
         .filter(|line| !line.contains("_socket"));
     fs::write(
-        text(node, "conf"),
+        str_field(node, "conf"),
         remaining_lines
             .map(|line| format!("{line}\n"))
             .collect::<String>(),
@@ -172,7 +180,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
     until("the setting", || {
         (lines(&conf(node)) == lines(&original_conf)).then_some(())
     });
-    assert_eq!(cluster.hups(node), reloads);
+    assert_eq!(cluster.sighup_count(node), reloads);
 
     // A log of 5 MiB is rotated, and 1 MiB of it is kept.
     let log = files(lua_dir(node))
@@ -196,7 +204,7 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
         (!lua_dir(node).join("gen/0").exists()).then_some(())
     });
     assert_eq!(wait_for_single_server(node), pids);
-    assert_eq!(answers(node), RIGHT);
+    assert_eq!(probe_statuses(node), EXPECTED_STATUSES);
 
     // If the server's own directory disappears, a new server starts.
     until("the home to go", || {
@@ -205,5 +213,5 @@ fn deleted_settings_and_server_directories_are_restored_and_the_log_is_rotated()
     until("another server", || {
         (wait_for_single_server(node).server != pids.server).then_some(())
     });
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
 }

@@ -7,11 +7,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::container::Pod;
 use kctl_tests::go::{
-    self, Mode, NAME, RIGHT, answers, guard_route, processes, until_guarded, wrong_answers,
+    self, EXPECTED_STATUSES, Mode, NAME, guard_route, probe_statuses, processes,
+    wait_until_guarded, wrong_statuses_during,
 };
-use kctl_tests::lone::LoneKong;
+use kctl_tests::kong_nodes::restart_with_settings;
+use kctl_tests::local_kong::LocalKong;
 use kctl_tests::process::stop;
-use kctl_tests::shapes::reshape;
 use kctl_tests::until;
 use serde_json::Value;
 
@@ -32,7 +33,7 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
     fs::set_permissions(home, fs::Permissions::from_mode(0o777)).unwrap();
     let program = program.display();
     let home = home.display();
-    reshape(
+    restart_with_settings(
         node,
         &[
             ("plugins", "bundled,my-auth"),
@@ -52,7 +53,7 @@ fn set_up_by_hand(cluster: &Cluster, node: &Value) {
         ],
     );
     guard_route(node, NAME);
-    until_guarded(std::slice::from_ref(node));
+    wait_until_guarded(std::slice::from_ref(node));
     wait_for_status(cluster, "EXTERNAL PLUGINS");
 }
 
@@ -77,7 +78,7 @@ fn replace_takes_over_a_server_that_kong_ran() {
 
     // Kong ends its own server with the first worker, so a second one could lose it in the middle of a request.
     let one_worker = ("nginx_main_worker_processes", "1");
-    reshape(
+    restart_with_settings(
         node,
         &[
             one_worker,
@@ -89,16 +90,16 @@ fn replace_takes_over_a_server_that_kong_ran() {
     set_up_by_hand(&cluster, node);
 
     install(&cluster, "1.0.0", Mode::Good).fails_with("add --replace");
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         let output = install_with_replace(&cluster, "1.0.0", Mode::Good);
         assert_eq!(output.code, 0, "{output:?}");
         assert!(
-            output.err.contains("ends with the first old worker"),
+            output.stderr.contains("ends with the first old worker"),
             "{output:?}"
         );
     });
     assert_eq!(affected_nodes, [].into());
-    assert_eq!(cluster.loaded(node, NAME), Some("1.0.0".into()));
+    assert_eq!(cluster.loaded_version(node, NAME), Some("1.0.0".into()));
 
     // kctl's server gets the variable that Kong gave to its own.
     assert!(read_environment(wait_for_single_server(node).server).contains("AUTH_REALM=inner"));
@@ -130,10 +131,10 @@ fn a_failed_takeover_restores_the_server_that_kong_ran() {
         ("3.0.0", Mode::Panic),
         ("4.0.0", Mode::PanicSome),
     ] {
-        wrong_answers(&nodes, || {
+        wrong_statuses_during(&nodes, || {
             install_with_replace(&cluster, version, mode).fails_with("PLUGIN_SERVER_DOWN")
         });
-        until_guarded(&nodes);
+        wait_until_guarded(&nodes);
         assert_eq!(conf(node), original_conf);
         assert_eq!(cluster.newest_operation()["phase"], "Failed");
     }
@@ -147,7 +148,7 @@ fn a_plugin_of_another_kind_of_server_is_not_replaced() {
     let node = &cluster.nodes()[0];
     let program = go::build(cluster.temp(), "0.9.0", Mode::Good);
     let query = format!("{} -dump", program.display());
-    reshape(
+    restart_with_settings(
         node,
         &[
             ("plugins", "bundled,my-auth"),
@@ -169,30 +170,30 @@ fn a_pod_runs_the_plugin_from_its_first_request_also_with_fallback_files() {
         return;
     };
     let mut pod = Pod::new(&cluster, "pod");
-    pod.set("KONG_NGINX_MAIN_ENV", "AUTH_REALM");
-    pod.set("AUTH_REALM", "outer");
-    pod.set("OTHER_SECRET", "hidden");
+    pod.set_variable("KONG_NGINX_MAIN_ENV", "AUTH_REALM");
+    pod.set_variable("AUTH_REALM", "outer");
+    pod.set_variable("OTHER_SECRET", "hidden");
 
     // Starts the pod, and checks that already its first answers are right. Status 0 is no answer.
     let start = |pod: &Pod| {
-        let container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
+        let container = pod.spawn(pod.supervised_command(&[pod.kong(), "start"]));
         let statuses = until("an answer", || {
-            let statuses = answers(&pod.node);
+            let statuses = probe_statuses(&pod.node);
             (statuses[0] != 0).then_some(statuses)
         });
-        assert_eq!(statuses, RIGHT);
+        assert_eq!(statuses, EXPECTED_STATUSES);
         container
     };
 
     // The server gets only the variables that nginx is configured to pass on.
     let mut container = start(&pod);
-    pod.until_up(&cluster);
+    pod.wait_until_ready(&cluster);
     let environment = read_environment(processes(&pod.home, NAME)[0]);
     assert!(environment.contains("AUTH_REALM=outer"), "{environment}");
     assert!(!environment.contains("hidden"), "{environment}");
     assert!(!environment.contains("KCTL_"), "{environment}");
 
-    let affected_nodes = wrong_answers(std::slice::from_ref(&pod.node), || {
+    let affected_nodes = wrong_statuses_during(std::slice::from_ref(&pod.node), || {
         drop(install(&cluster, "1.1.0", Mode::Good).ok())
     });
     assert_eq!(affected_nodes, [].into());
@@ -206,9 +207,9 @@ fn a_pod_runs_the_plugin_from_its_first_request_also_with_fallback_files() {
     cluster
         .kctl(&["plugin", "export", "--installed", "--to", &fallback])
         .ok();
-    new_pod.set("KCTL_FALLBACK_DIR", &fallback);
+    new_pod.set_variable("KCTL_FALLBACK_DIR", &fallback);
     stop(&cluster.members()[0]["pid"]);
-    assert_contains(&start(&new_pod).said(), "my-auth 1.1.0, without a spec");
+    assert_contains(&start(&new_pod).read_log(), "my-auth 1.1.0, without a spec");
 }
 
 #[test]
@@ -216,21 +217,21 @@ fn local_commands_leave_a_server_that_runs_without_them() {
     if !go::can_build() {
         return;
     }
-    let kong = LoneKong::start();
+    let kong = LocalKong::start();
     let nodes = [kong.node.clone()];
     let original = conf(&kong.node);
     kong.install(&go::build(kong.temp(), "1.0.0", Mode::Good))
         .ok();
     guard_route(&kong.node, NAME);
-    until_guarded(&nodes);
+    wait_until_guarded(&nodes);
 
-    let affected_nodes = wrong_answers(&nodes, || {
+    let affected_nodes = wrong_statuses_during(&nodes, || {
         kong.install(&go::build(kong.temp(), "1.1.0", Mode::Good))
             .ok();
         kong.kctl(&["plugin", "undo", NAME, "--yes"]).ok();
     });
     assert_eq!(affected_nodes, [].into());
-    assert_eq!(kong.loaded(NAME), Some("1.0.0".into()));
+    assert_eq!(kong.loaded_version(NAME), Some("1.0.0".into()));
     assert_eq!(processes(kong.directory(), NAME).len(), 1);
 
     kong.kctl(&["plugin", "remove", NAME, "--yes"]).ok();

@@ -10,10 +10,12 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, request};
-use kctl_tests::go::{self, Mode, NAME, RIGHT, answers, guard_route, processes, until_guarded};
-use kctl_tests::lone::LoneKong;
-use kctl_tests::process::{State, hold, signal, state, until_ended};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::go::{
+    self, EXPECTED_STATUSES, Mode, NAME, guard_route, probe_statuses, processes, wait_until_guarded,
+};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::local_kong::LocalKong;
+use kctl_tests::process::{State, freeze, signal, state, wait_for_exit};
 use kctl_tests::wait::deadline;
 use kctl_tests::{plugins, until};
 use reqwest::Method;
@@ -28,7 +30,7 @@ struct SlowRequest(TcpStream);
 impl SlowRequest {
     fn begin(node: &Value, route: &str, key: &str) -> Self {
         let mut stream =
-            TcpStream::connect(text(node, "proxy").trim_start_matches("http://")).unwrap();
+            TcpStream::connect(str_field(node, "proxy").trim_start_matches("http://")).unwrap();
         stream.set_read_timeout(Some(deadline())).unwrap();
         write!(
             stream,
@@ -40,7 +42,7 @@ impl SlowRequest {
 
     fn without_key(node: &Value) -> Self {
         // An old worker of Kong 3.4 exits in the middle of the first request that it ever gets.
-        until_guarded(std::slice::from_ref(node));
+        wait_until_guarded(std::slice::from_ref(node));
         Self::begin(node, "r", "wrong")
     }
 
@@ -69,10 +71,10 @@ fn assert_reload_gets_new_server(node: &Value, dir: &Path, reload: impl FnOnce()
     );
 
     // New workers answer while the former server is frozen.
-    hold(&former_server);
-    let statuses = answers(node);
+    freeze(&former_server);
+    let statuses = probe_statuses(node);
     signal(&former_server, "CONT");
-    assert_eq!(statuses, RIGHT);
+    assert_eq!(statuses, EXPECTED_STATUSES);
 
     // The old worker still reaches its server, which rejects the request.
     assert_eq!(pending.finish(), 401);
@@ -80,19 +82,19 @@ fn assert_reload_gets_new_server(node: &Value, dir: &Path, reload: impl FnOnce()
 }
 
 /// As [`start_guarded_cluster`], without a cluster.
-fn start_guarded_lone_kong() -> Option<LoneKong> {
-    let kong = go::can_build().then(LoneKong::start)?;
+fn start_guarded_lone_kong() -> Option<LocalKong> {
+    let kong = go::can_build().then(LocalKong::start)?;
     kong.install(&go::build(kong.temp(), "1.0.0", Mode::Good))
         .ok();
     guard_route(&kong.node, NAME);
-    until_guarded(std::slice::from_ref(&kong.node));
+    wait_until_guarded(std::slice::from_ref(&kong.node));
     Some(kong)
 }
 
 /// Makes the doctor reload Kong, after it has removed a missing plugin from kong.conf.
 fn fix_with_doctor(cluster: &Cluster, node: &Value) {
     fs::write(
-        text(node, "conf"),
+        str_field(node, "conf"),
         conf(node).replace("bundled,", "bundled,absent,"),
     )
     .unwrap();
@@ -103,9 +105,9 @@ fn fix_with_doctor(cluster: &Cluster, node: &Value) {
             "--fix",
             "--yes",
             "--conf",
-            text(node, "conf"),
+            str_field(node, "conf"),
             "--kong",
-            text(node, "kong"),
+            str_field(node, "kong"),
         ])
         .ok();
 }
@@ -118,17 +120,29 @@ fn every_kind_of_reload_gets_its_own_server() {
     let node = &nodes[0];
     let root = cluster.temp();
     let assert_replaces_server = |reload: &dyn Fn()| {
-        until_ended(&assert_reload_gets_new_server(node, lua_dir(node), reload))
+        wait_for_exit(&assert_reload_gets_new_server(node, lua_dir(node), reload))
     };
 
-    assert_replaces_server(&|| drop(cluster.install(&plugins::good(root, "hello", "1.0.0")).ok()));
-    assert_replaces_server(&|| drop(cluster.install(&plugins::good(root, "hello", "2.0.0")).ok()));
+    assert_replaces_server(&|| {
+        drop(
+            cluster
+                .install(&plugins::working(root, "hello", "1.0.0"))
+                .ok(),
+        )
+    });
+    assert_replaces_server(&|| {
+        drop(
+            cluster
+                .install(&plugins::working(root, "hello", "2.0.0"))
+                .ok(),
+        )
+    });
     // A scratch Kong has no database, so this release fails only after the reload, and is rolled back.
     let code = "function Handler:init_worker() assert(kong.configuration.database == 'off') end";
     let broken = plugins::with_code(root, "hello", "3.0.0", code);
     assert_replaces_server(&|| {
         cluster
-            .install_unjudged(&broken)
+            .install_without_lint(&broken)
             .fails_with("INIT_WORKER_FAILED")
     });
     assert_replaces_server(&|| fix_with_doctor(&cluster, node));
@@ -150,7 +164,7 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
     let node = &nodes[0];
 
     // On a busy machine, three changes take longer than nginx waits for the head of a request.
-    reshape(
+    restart_with_settings(
         node,
         &[
             ("nginx_http_client_header_timeout", "1h"),
@@ -168,7 +182,7 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
         known_servers.push(server);
         let pending = SlowRequest::without_key(node);
         cluster
-            .install(&plugins::good(cluster.temp(), "hello", version))
+            .install(&plugins::working(cluster.temp(), "hello", version))
             .ok();
         (Value::from(server), pending)
     });
@@ -176,9 +190,9 @@ fn a_server_ends_after_its_own_workers_while_older_and_newer_ones_stay() {
     for (server, pending) in [middle, oldest, newest] {
         assert_eq!(state(&server), State::Running);
         assert_eq!(pending.finish(), 401);
-        until_ended(&server);
+        wait_for_exit(&server);
     }
-    assert_eq!(answers(node), RIGHT);
+    assert_eq!(probe_statuses(node), EXPECTED_STATUSES);
 }
 
 #[test]
@@ -187,14 +201,14 @@ fn a_later_local_command_ends_the_server_of_old_workers() {
         return;
     };
     let former_server = assert_reload_gets_new_server(&kong.node, &kong.directory(), || {
-        kong.install(&plugins::good(kong.temp(), "hello", "1.0.0"))
+        kong.install(&plugins::working(kong.temp(), "hello", "1.0.0"))
             .ok();
     });
     until("the former server to end", || {
         kong.kctl(&["status"]).ok();
         (state(&former_server) == State::Ended).then_some(())
     });
-    assert_eq!(answers(&kong.node), RIGHT);
+    assert_eq!(probe_statuses(&kong.node), EXPECTED_STATUSES);
 }
 
 #[test]
@@ -202,7 +216,7 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     let Some(kong) = start_guarded_lone_kong() else {
         return;
     };
-    let install_hello = |version| kong.install(&plugins::good(kong.temp(), "hello", version));
+    let install_hello = |version| kong.install(&plugins::working(kong.temp(), "hello", version));
     install_hello("1.0.0").ok();
     install_hello("2.0.0").ok();
 
@@ -214,24 +228,29 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     fs::write(&config, format!("{original_config}{fatal_variables}")).unwrap();
 
     // An upgrade fails before the reload.
-    let reloads = kong.cluster.hups(&kong.node);
+    let reloads = kong.cluster.sighup_count(&kong.node);
     install_hello("3.0.0").fails_with("each reload needs a new server");
-    assert_eq!(kong.cluster.hups(&kong.node), reloads);
+    assert_eq!(kong.cluster.sighup_count(&kong.node), reloads);
 
     // An undo shares the former server instead, and warns about it.
     let output = kong.kctl(&["plugin", "undo", "hello", "--yes"]);
     assert!(
-        output.err.contains("another route's configuration"),
+        output.stderr.contains("another route's configuration"),
         "{output:?}"
     );
-    assert_eq!(kong.loaded("hello").as_deref(), Some("1.0.0"));
-    assert_eq!(answers(&kong.node), RIGHT);
-    assert_contains(&kong.kctl(&["status"]).out, "PLUGIN_SERVER_SHARED");
+    assert_eq!(kong.loaded_version("hello").as_deref(), Some("1.0.0"));
+    assert_eq!(probe_statuses(&kong.node), EXPECTED_STATUSES);
+    assert_contains(&kong.kctl(&["status"]).stdout, "PLUGIN_SERVER_SHARED");
 
     // The next reload with a new server clears the warning.
     fs::write(&config, original_config).unwrap();
     install_hello("4.0.0").ok();
-    assert!(!kong.kctl(&["status"]).out.contains("PLUGIN_SERVER_SHARED"));
+    assert!(
+        !kong
+            .kctl(&["status"])
+            .stdout
+            .contains("PLUGIN_SERVER_SHARED")
+    );
 }
 
 /// Only a real Kong numbers its configurations, so only there can the answers be wrong.
@@ -263,7 +282,7 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
         ] {
             let (status, answer) = request(
                 Method::POST,
-                &format!("{}/{path}", text(node, "admin")),
+                &format!("{}/{path}", str_field(node, "admin")),
                 Some(body),
             )
             .unwrap();
@@ -277,7 +296,7 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
     }
 
     // The old worker does not learn of the next route, which shifts the numbers of the new one.
-    reshape(
+    restart_with_settings(
         node,
         &[
             ("nginx_main_worker_processes", "1"),
@@ -289,7 +308,7 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
     add_route("z", 0);
 
     cluster
-        .install(&plugins::good(cluster.temp(), "hello", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "hello", "1.0.0"))
         .ok();
 
     // The new worker answers correctly, both before and after the old one has used its numbers.
@@ -302,5 +321,5 @@ fn old_workers_do_not_overwrite_the_configurations_of_new_ones() {
         begin_valid_requests().map(SlowRequest::finish),
         [200; ROUTES.len()]
     );
-    until_ended(&former_server.into());
+    wait_for_exit(&former_server.into());
 }

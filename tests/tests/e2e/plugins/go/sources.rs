@@ -6,10 +6,10 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use kctl_shared::spec::{Architecture, DUMP};
+use kctl_shared::spec::{Architecture, DUMP_FILE};
 use kctl_tests::cluster::Cluster;
 use kctl_tests::go::{self, Mode, NAME};
-use kctl_tests::shapes::text;
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::until;
 use serde_json::Value;
 
@@ -30,7 +30,7 @@ fn path(path: &Path) -> &str {
 
 /// Makes an executable claim the architecture that this machine does not have.
 fn change_architecture(executable: &Path) {
-    let machine = if Architecture::own() == Some(Architecture::Amd64) {
+    let machine = if Architecture::native() == Some(Architecture::Amd64) {
         EM_AARCH64
     } else {
         EM_X86_64
@@ -73,23 +73,23 @@ fn go_sources_and_executables_of_another_architecture_are_rejected() {
     // With a saved dump, kctl need not run the executable. The leader then finds that no node can.
     let dump = r#"{"Plugins": [{"Name": "my-auth", "Version": "1.0.0", "Priority": 1, "Schema": {"name": "my-auth",
         "fields": [{"config": {"type": "record", "fields": [{"other": {"type": "string"}}]}}]}}]}"#;
-    fs::write(sources.join(DUMP), dump).unwrap();
+    fs::write(sources.join(DUMP_FILE), dump).unwrap();
     cluster.install(&sources).fails_with(&format!(
         "node {} needs an executable for",
-        text(node, "id")
+        str_field(node, "id")
     ));
     fs::copy(&native_executable, sources.join(NAME)).unwrap();
     cluster
         .install(&sources)
         .fails_with("differs from the kctl-dump.json");
-    assert_eq!(cluster.hups(node), 0);
+    assert_eq!(cluster.sighup_count(node), 0);
     assert_eq!(conf(node), original);
 
     // No failure has used up the version.
-    fs::remove_file(sources.join(DUMP)).unwrap();
+    fs::remove_file(sources.join(DUMP_FILE)).unwrap();
     let output = cluster.install(&sources);
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("for amd64, arm64"), "{output:?}");
+    assert!(output.stderr.contains("for amd64, arm64"), "{output:?}");
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn members_and_agents_do_not_hold_an_executable_in_memory() {
     file.write_all(&bytes[bytes.len() - 64..]).unwrap();
     cluster.install(&program).ok();
     let has_both_artifacts = |member: &Value| {
-        let files = fs::read_dir(Path::new(text(member, "data_dir")).join("artifacts"))
+        let files = fs::read_dir(Path::new(str_field(member, "data_dir")).join("artifacts"))
             .unwrap()
             .flatten();
         files

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_package::{LoadOptions, NoEvaluator, load};
-use kctl_tests::cluster::{Cluster, KctlOutput, header, kctl_binary};
-use kctl_tests::shapes::{attach, use_on_route};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, proxy_header};
+use kctl_tests::kong_nodes::{attach, use_on_route};
 use kctl_tests::{plugins, until};
 
 use super::{run, run_json, write};
@@ -65,7 +65,7 @@ fn pack(dir: &Path, files: &[(&str, &str)]) -> Result<String, KctlOutput> {
     assert_eq!(package.plugin.as_str(), "x-edge");
     assert_eq!(package.version.as_str(), "1.0.0");
     Ok(package
-        .placed()
+        .installed_files()
         .map(|(path, bytes)| format!("{path}: {}\n", String::from_utf8_lossy(bytes)))
         .collect())
 }
@@ -241,9 +241,9 @@ fn a_plugin_that_cannot_be_copied_is_rejected_with_the_reason() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let output = pack(dir.path(), &[(path, text)]).unwrap_err();
-        assert!(output.err.contains(reason), "{text}: {output:?}");
+        assert!(output.stderr.contains(reason), "{text}: {output:?}");
         assert!(
-            output.err.contains("INSTANCE_UNSUPPORTED"),
+            output.stderr.contains("INSTANCE_UNSUPPORTED"),
             "{text}: {output:?}"
         );
         assert!(!dir.path().join("x.rock").exists());
@@ -256,7 +256,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     let run = |args: &str| run(&cluster, args);
     let wait_for_order = |expected: &str| {
         until(expected, || {
-            header(&cluster.nodes()[0], "/r", "x-order").filter(|order| order == expected)
+            proxy_header(&cluster.nodes()[0], "/r", "x-order").filter(|order| order == expected)
         });
     };
 
@@ -266,7 +266,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
             "local PLUGIN_NAME = 'x'\nlocal Handler = {{ PRIORITY = 801, VERSION = '{version}' }}
              function Handler:header_filter() require('kong.plugins.x.mark')(PLUGIN_NAME) end\nreturn Handler"
         );
-        let root = plugins::good(cluster.temp(), "x", version);
+        let root = plugins::working(cluster.temp(), "x", version);
         write(&root, "kong/plugins/x/handler.lua", &handler);
         write(
             &root,
@@ -280,7 +280,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
              kong.response.set_header('x-order', shared.order) end",
         );
     }
-    plugins::good(cluster.temp(), "y", "3.0.0");
+    plugins::working(cluster.temp(), "y", "3.0.0");
 
     run("plugin keygen").ok();
     run("plugin sign x-1.0.0 --key kctl.key").ok();
@@ -297,7 +297,7 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     // An upgrade keeps the priority, and another priority needs no other version of the sources.
     let output = run("plugin install x-2.0.0 --as x-edge --all-nodes");
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("priority   950"), "{output:?}");
+    assert!(output.stderr.contains("priority   950"), "{output:?}");
     wait_for_order("x-edge;x;");
     run("plugin install x-2.0.0 --as x-edge --priority 700 --all-nodes").ok();
     assert_eq!(
@@ -309,12 +309,16 @@ fn two_instances_run_in_the_order_of_their_priorities_and_are_removed_separately
     run("plugin pack x-2.0.0 --as x-edge --as-version 3 --file plain.rock").ok();
     let output = run("plugin install plain.rock --all-nodes --dry-run");
     assert!(
-        output.err.contains("was installed with --priority 700"),
+        output.stderr.contains("was installed with --priority 700"),
         "{output:?}"
     );
 
     cluster.remove("x").ok();
     wait_for_order("x-edge;");
     cluster.remove("x-edge").ok();
-    assert!(cluster.files(&cluster.nodes()[0], "x-edge").is_empty());
+    assert!(
+        cluster
+            .plugin_files(&cluster.nodes()[0], "x-edge")
+            .is_empty()
+    );
 }

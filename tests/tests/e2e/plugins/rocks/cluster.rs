@@ -1,6 +1,6 @@
 //! Installs by name on a cluster, and what happens when the server has newer rocks later.
 
-use kctl_tests::cluster::{Cluster, KctlOutput, header, request};
+use kctl_tests::cluster::{Cluster, KctlOutput, proxy_header, request};
 use kctl_tests::rocks::TestRock;
 use kctl_tests::until;
 use serde_json::json;
@@ -26,7 +26,7 @@ fn wait_for_version_header(cluster: &Cluster, plugin: &str, expected: &str) {
         cluster
             .nodes()
             .iter()
-            .all(|node| header(node, "/", &name).as_deref() == Some(expected))
+            .all(|node| proxy_header(node, "/", &name).as_deref() == Some(expected))
             .then_some(())
     });
 }
@@ -46,7 +46,7 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     let first = kctl(&cluster, &format!("{install} --lock my.lock"));
     assert_eq!(first.code, 0, "{first:?}");
     assert!(
-        first.err.find("SHA-256").unwrap() < first.err.find("uploaded").unwrap(),
+        first.stderr.find("SHA-256").unwrap() < first.stderr.find("uploaded").unwrap(),
         "{first:?}"
     );
 
@@ -74,9 +74,9 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     // A newer dependency changes neither the same install nor what another plugin gets.
     TestRock::library("middle", "2.2-1", &["bottom"]).publish(&server);
     let before = cluster.json(&["plugin", "get", "guard"]);
-    let reloads = cluster.hups(&cluster.nodes()[0]);
+    let reloads = cluster.sighup_count(&cluster.nodes()[0]);
     kctl(&cluster, install).ok();
-    assert_eq!(cluster.hups(&cluster.nodes()[0]), reloads);
+    assert_eq!(cluster.sighup_count(&cluster.nodes()[0]), reloads);
     assert_eq!(before["origin"]["rock"], "kong-plugin-guard");
 
     TestRock::plugin("audit", "1.0-1", &["middle"], Some("middle")).publish(&server);
@@ -132,8 +132,8 @@ fn a_plugin_is_installed_by_name_and_kept_current() {
     // An instance keeps its name and priority.
     kctl(&cluster, &format!("{install} --as edge --priority 950")).ok();
     let output = kctl(&cluster, "plugin upgrade edge");
-    assert!(output.out.contains("edge 1.1.0 is loaded"), "{output:?}");
-    assert!(output.err.contains("priority   950"), "{output:?}");
+    assert!(output.stdout.contains("edge 1.1.0 is loaded"), "{output:?}");
+    assert!(output.stderr.contains("priority   950"), "{output:?}");
 
     std::fs::remove_dir_all(&server).unwrap();
     assert_fails_with(
@@ -177,6 +177,6 @@ fn a_bundle_installs_its_plugins_together_and_an_upgrade_keeps_their_nodes() {
     TestRock::plugin("audit", "1.1-1", &["kong-plugin-guard >= 1"], None).publish(&server);
     kctl(&cluster, "plugin upgrade audit").ok();
     assert_eq!(cluster.json(&["plugin", "get", "audit"])["version"], "1.1");
-    let versions = cluster.loaded_on("audit");
+    let versions = cluster.loaded_versions("audit");
     assert!(matches!(versions[..], [Some(_), None]), "{versions:?}");
 }

@@ -1,6 +1,6 @@
 //! Which dependencies a release gets, and how kctl explains that no choice of versions fits.
 
-use kctl_package::rock::source_rock;
+use kctl_package::rock::write_source_rock;
 use kctl_tests::rocks::{TestRock, publish, write_files};
 
 use super::{GUARD_VERSIONS, Home, assert_fails_with, guard_with_libraries};
@@ -149,8 +149,8 @@ fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
     home.configure("");
     let output = home.kctl_plugin("pack local");
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("not packed middle"), "{output:?}");
-    assert!(!output.out.contains("middle.lua"), "{output:?}");
+    assert!(output.stderr.contains("not packed middle"), "{output:?}");
+    assert!(!output.stdout.contains("middle.lua"), "{output:?}");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
     let guard = &guard_with_libraries()[0];
     // The archive inside the rock has a newer rockspec, with a dependency that does not exist.
     let (newer_rockspec, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
-    let archive = source_rock(
+    let archive = write_source_rock(
         &[
             guard.sources(),
             vec![(format!("sources/{newer_rockspec}"), text)],
@@ -167,7 +167,7 @@ fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
         .concat(),
     )
     .unwrap();
-    let rock = source_rock(&[guard.rockspec(), ("v1.zip".into(), archive)]).unwrap();
+    let rock = write_source_rock(&[guard.rockspec(), ("v1.zip".into(), archive)]).unwrap();
     publish(
         &home.path("server"),
         "kong-plugin-guard-1.0.0-1.src.rock",
@@ -181,7 +181,7 @@ fn the_rockspec_of_the_server_overrides_those_in_the_sources() {
         ("all/bottom/src/bottom.lua", "return \"0.3-1\""),
         ("all/other.lua", ""),
     ];
-    let rock = source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
+    let rock = write_source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
     publish(&home.path("server"), "bottom-0.3-1.src.rock", &rock);
 
     assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
@@ -200,7 +200,8 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
             ("x/lua/b.lua", "return \"b\""),
             ("x/d.json", ""),
         ];
-        let rock = source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
+        let rock =
+            write_source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
         publish(&home.path("server"), "odd-1-1.src.rock", &rock);
     };
 
@@ -209,7 +210,7 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
     );
     assert_eq!(home.packed_versions("kong-plugin-guard"), "1, a a, b b");
     assert_contains(
-        &home.kctl_plugin("pack kong-plugin-guard").err,
+        &home.kctl_plugin("pack kong-plugin-guard").stderr,
         "left out   d.json of odd 1-1",
     );
 

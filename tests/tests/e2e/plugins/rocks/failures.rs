@@ -89,7 +89,7 @@ fn kctl_never_falls_back_from_a_server_with_credentials() {
             let output = home.kctl_plugin(PACK);
             assert_ne!(output.code, 0, "{file}, {failure:?}: {output:?}");
             assert!(
-                !output.err.contains("resolved"),
+                !output.stderr.contains("resolved"),
                 "{file}, {failure:?}: {output:?}"
             );
         }
@@ -151,7 +151,7 @@ fn only_a_dead_mirror_is_skipped_and_never_for_the_public_server() {
         set_later_servers("'http://WWW.luarocks.org./manifests/x'");
         assert_fails_with(&home.kctl_plugin(PACK), &["does not go on"]);
     }
-    assert!(home.proxy.served().is_empty());
+    assert!(home.proxy.take_requests().is_empty());
 
     // A server that answers with anything but a manifest is not skipped.
     set_later_servers("'server'");

@@ -1,7 +1,7 @@
 //! Lock files, which pin each rock to a checksum, and bundles, which hold locked rocks for offline
 //! use. Also rockspecs whose sources kctl must fetch from an archive or from git.
 
-use kctl_package::rock::{md5, source_rock};
+use kctl_package::rock::{md5, write_source_rock};
 use kctl_shared::digest::Digest;
 use kctl_tests::rocks::{TestRock, WebServer, publish, write_files};
 
@@ -17,7 +17,7 @@ fn a_lock_reproduces_the_same_rocks_or_the_error_names_the_lock() {
     // The first run writes the lock, and prints a row for each rock.
     let first = home.kctl_plugin("pack kong-plugin-guard --lock my.lock");
     let row = first
-        .err
+        .stderr
         .lines()
         .find(|line| line.contains(&digest))
         .unwrap()
@@ -107,7 +107,7 @@ fn a_rockspec_is_followed_to_an_archive() {
     let home = Home::with_rocks(&guard_with_libraries()[1..]);
     let web = WebServer::start(&home.path("server"), None);
     let mut guard = guard_with_libraries().remove(0);
-    let archive = source_rock(&guard.sources()).unwrap();
+    let archive = write_source_rock(&guard.sources()).unwrap();
     publish(&home.path("server"), "v1.zip", &archive);
     let mut publish_with_source = |source: String| {
         guard.source = source;
@@ -170,7 +170,7 @@ fn a_rockspec_is_followed_to_an_archive() {
         GUARD_VERSIONS
     );
     assert_contains(
-        &home.kctl_plugin(&format!("pack downloads/{file}")).err,
+        &home.kctl_plugin(&format!("pack downloads/{file}")).stderr,
         "/v1.zip",
     );
     assert_eq!(

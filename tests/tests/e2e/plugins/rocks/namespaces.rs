@@ -57,7 +57,7 @@ fn the_command_line_names_the_rock_of_a_user() {
     }
 
     // A local directory with the same path takes precedence.
-    let local = kctl_tests::plugins::good(&home.path(""), "guard", "0.1.0");
+    let local = kctl_tests::plugins::working(&home.path(""), "guard", "0.1.0");
     std::fs::create_dir(home.path("alice")).unwrap();
     std::fs::rename(local, home.path("alice/kong-plugin-guard")).unwrap();
     assert_eq!(home.packed_versions("alice/kong-plugin-guard"), "0.1.0");
@@ -95,7 +95,7 @@ fn a_namespaced_dependency_wins_over_a_plain_one_and_two_namespaces_conflict() {
         "3, acl 1-1, middle 1-1"
     );
     assert_contains(
-        &home.kctl_plugin("pack kong-plugin-audit 4").err,
+        &home.kctl_plugin("pack kong-plugin-audit 4").stderr,
         "cannot check that it is alice/penlight",
     );
 }

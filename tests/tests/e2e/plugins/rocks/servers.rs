@@ -50,7 +50,7 @@ fn a_name_means_the_newest_release_and_a_near_miss_is_only_suggested() {
     assert_eq!(versions, "1.10.0-2\n1.10.0-1\n1.9.0-1\n2.0rc1-1\nscm-1\n");
 
     // A local directory with the same name takes precedence.
-    let local = kctl_tests::plugins::good(&home.path(""), "guard", "0.1.0");
+    let local = kctl_tests::plugins::working(&home.path(""), "guard", "0.1.0");
     std::fs::rename(local, home.path("kong-plugin-guard")).unwrap();
     assert_eq!(home.packed_versions("kong-plugin-guard"), "0.1.0");
 }
@@ -140,8 +140,8 @@ fn a_password_goes_only_to_its_server() {
         "search x --rocks-server {}",
         private.url.replace("//", "//me:secret@")
     ));
-    assert!(in_url.err.contains("ADDRESS_INVALID"), "{in_url:?}");
-    assert!(!in_url.err.contains("secret"), "{in_url:?}");
+    assert!(in_url.stderr.contains("ADDRESS_INVALID"), "{in_url:?}");
+    assert!(!in_url.stderr.contains("secret"), "{in_url:?}");
 
     std::fs::write(home.path("password"), "me:secret\r\n").unwrap();
     home.configure(&format!(
@@ -150,7 +150,7 @@ fn a_password_goes_only_to_its_server() {
     ));
     assert_eq!(home.packed_versions("kong-plugin-guard"), GUARD_VERSIONS);
 
-    let store_requests = store.served();
+    let store_requests = store.take_requests();
     assert_eq!(store_requests.len(), 2);
     assert!(
         store_requests
@@ -166,7 +166,7 @@ fn a_cached_manifest_is_used_until_it_changes() {
     let pack_newest =
         || home.packed_versions(&format!("kong-plugin-guard --rocks-server {}/", web.url));
     let manifest_status = || {
-        let requests = web.served();
+        let requests = web.take_requests();
         let request = requests.iter().find(|r| r.path == "manifest-5.1.json");
         request.unwrap().status
     };
@@ -193,12 +193,12 @@ fn the_first_server_with_a_rock_decides_its_version_and_later_ones_are_mirrors()
     home.configure("servers = ['http://127.0.0.1:1', 'server', 'public']");
 
     let output = home.kctl_plugin("pack kong-plugin-guard");
-    assert!(output.out.contains("guard 1.0.0"), "{output:?}");
+    assert!(output.stdout.contains("guard 1.0.0"), "{output:?}");
     assert!(
-        output.err.contains("skipped    http://127.0.0.1:1"),
+        output.stderr.contains("skipped    http://127.0.0.1:1"),
         "{output:?}"
     );
-    assert!(output.err.contains("public, up to 99.0-1"), "{output:?}");
+    assert!(output.stderr.contains("public, up to 99.0-1"), "{output:?}");
     assert_eq!(home.packed_versions("kong-plugin-guard 99.0"), "99.0");
     assert_fails_with(
         &home.kctl_plugin("pack other"),

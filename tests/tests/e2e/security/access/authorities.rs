@@ -187,7 +187,7 @@ fn an_intermediate_is_replaced_only_by_one_that_its_clients_accept() {
     rotate("").fails_with("a path length of 0");
     rotate("--ca-file foreign.pem --ca-key-file foreign.key").fails_with("different roots");
     rotate("--ca-file second.pem --ca-key-file second.key").ok();
-    member_process.until_said("renewed this member's certificate");
+    member_process.wait_for_log("renewed this member's certificate");
     rotate("--retire").ok();
     workstation.kctl(&["status"]).ok();
     assert!(is_healthy(&workstation, &member, "root", "localhost", ""));

@@ -1,7 +1,9 @@
 //! The access checks inside request handlers read the caller from a task-local variable, which
 //! `Caller::scope` sets. Without a caller they must deny access.
 
-use kctl_control_plane::access::{Caller, Privilege, caller, may_touch, may_use, require};
+use kctl_control_plane::access::{
+    Caller, Privilege, caller, ensure_command_allowed, ensure_group_allowed, ensure_role,
+};
 use kctl_control_plane::state::access::Role;
 use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::codes::Code;
@@ -13,9 +15,9 @@ fn run_checks() -> [Result<(), Code>; 4] {
         level: Level::SUPPORTED,
     };
     let results = [
-        require(Role::Viewer, "reading"),
-        may_use(&"default".parse().unwrap()),
-        may_touch(&ClusterState::default(), &change),
+        ensure_role(Role::Viewer, "reading"),
+        ensure_group_allowed(&"default".parse().unwrap()),
+        ensure_command_allowed(&ClusterState::default(), &change),
         caller().map(drop),
     ];
     results.map(|result| result.map_err(|fault| fault.code))
@@ -28,7 +30,7 @@ async fn code_outside_of_a_request_has_no_rights() {
 
     let administrator = Caller {
         name: "person".into(),
-        right: Privilege::All,
+        privilege: Privilege::All,
     };
     let request = async {
         assert_eq!(run_checks(), [const { Ok(()) }; 4]);
@@ -45,7 +47,7 @@ async fn code_outside_of_a_request_has_no_rights() {
 async fn a_caller_without_credentials_has_no_role_and_no_group() {
     let anonymous = Caller {
         name: "unknown".into(),
-        right: Privilege::Open,
+        privilege: Privilege::Anonymous,
     };
     let [role_check, group_check, ..] = anonymous.scope(async { run_checks() }).await;
     assert_eq!(role_check, Err(Code::CREDENTIALS_REQUIRED));

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::daemon::{Daemon, Workstation};
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, until};
 
@@ -79,9 +79,9 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
     // On day 30 the certificates have expired. The registered nodes renew theirs all the same.
     let processes = start_members(30);
     let agents = [0, 1, 2].map(|n| start_agent(30, n));
-    let source = plugins::good(cluster.temp(), "later", "1.0.0");
+    let source = plugins::working(cluster.temp(), "later", "1.0.0");
     for member in &processes {
-        member.until_said("member is up");
+        member.wait_for_log("member is up");
     }
 
     let mut install = kctl_days_ahead(30);
@@ -91,17 +91,17 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
         .env("KCTL_CONFIG", cluster.dir.join("kctl.toml"));
     KctlOutput::from(install.output().unwrap()).ok();
     assert_eq!(
-        cluster.loaded_on("later"),
+        cluster.loaded_versions("later"),
         [Some("1.0.0".into()), Some("1.0.0".into()), None]
     );
 
-    agents[2].until_said("CERTIFICATE_REVOKED");
+    agents[2].wait_for_log("CERTIFICATE_REVOKED");
     drop(processes);
     drop(agents);
 
     // The renewed certificates ended on day 37. Day 128 is too late, unless the limit is raised.
     let processes = start_members(128);
-    start_agent(128, 0).until_said("CERTIFICATE_EXPIRED");
+    start_agent(128, 0).wait_for_log("CERTIFICATE_EXPIRED");
     drop(processes);
     for id in 1..=3 {
         let config = cluster.member_config(id);
@@ -112,7 +112,7 @@ fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {
         .unwrap();
     }
     let _running = start_members(128);
-    start_agent(128, 0).until_said("renewed this node's certificate");
+    start_agent(128, 0).wait_for_log("renewed this node's certificate");
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     // The authority lasts 100 days, a login 90.
     drop(processes);
     let processes = Daemon::start(kctl_days_ahead(80), "control-plane", &member.path);
-    processes.until_said("member is up");
+    processes.wait_for_log("member is up");
     for verb in ["status", "doctor"] {
         let output = workstation.run(kctl_days_ahead(80), &[verb]);
-        assert!(output.out.contains("AUTHORITY_EXPIRING"), "{output:?}");
-        assert!(output.out.contains("TOKEN_EXPIRING"), "{output:?}");
+        assert!(output.stdout.contains("AUTHORITY_EXPIRING"), "{output:?}");
+        assert!(output.stdout.contains("TOKEN_EXPIRING"), "{output:?}");
     }
 }
 

@@ -1,12 +1,12 @@
 //! Connections without credentials cannot keep a member from serving others.
 //!
-//! A member keeps at most [`ANONYMOUS`] of them, and closes the oldest ones first.
+//! A member keeps at most [`MAX_ANONYMOUS_CONNECTIONS`] of them, and closes the oldest ones first.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use kctl_control_plane::access::ANONYMOUS;
+use kctl_control_plane::access::MAX_ANONYMOUS_CONNECTIONS;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::resources::raise_open_files;
 use kctl_tests::wait::within;
@@ -23,7 +23,7 @@ fn is_open(mut stream: &TcpStream) -> bool {
 #[test]
 fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
     assert!(
-        raise_open_files() > 3 * ANONYMOUS as u64,
+        raise_open_files() > 3 * MAX_ANONYMOUS_CONNECTIONS as u64,
         "this test needs more file descriptors"
     );
     let cluster = Cluster::start(1, 1);
@@ -44,7 +44,7 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
             stream.set_nonblocking(true).unwrap();
             stream
         };
-        let flood: Vec<TcpStream> = (0..2 * ANONYMOUS).map(connect).collect();
+        let flood: Vec<TcpStream> = (0..2 * MAX_ANONYMOUS_CONNECTIONS).map(connect).collect();
         assert_eq!(cluster.json(&["node", "list"])[0]["state"], "Live");
         let status = format!("{}/api/v1/status", member["http"].as_str().unwrap());
         assert_eq!(cluster.page(&status).unwrap().0, 200);
@@ -53,7 +53,7 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
         within(
             Duration::from_secs(5),
             "the oldest connections to be closed",
-            || (!flood[..ANONYMOUS].iter().any(is_open)).then_some(()),
+            || (!flood[..MAX_ANONYMOUS_CONNECTIONS].iter().any(is_open)).then_some(()),
         );
     }
 }

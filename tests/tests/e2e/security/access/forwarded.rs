@@ -1,15 +1,15 @@
 //! A follower forwards requests to the leader, together with the caller's identity. So a client or
 //! an agent needs to reach only one member.
 
-use kctl_net::tls::{LIFETIME, Token};
+use kctl_net::tls::{CERTIFICATE_LIFETIME, Token};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, Workstation};
-use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
-use kctl_tests::newcomer::new_node;
+use kctl_tests::extra_nodes::new_node;
+use kctl_tests::network_cluster::{MEMBERS, NODES, NetworkCluster, WORKSTATION};
 use kctl_tests::relay::Relay;
 use kctl_tests::web::block_on;
 use kctl_tests::{plugins, until};
@@ -18,9 +18,11 @@ use super::{TIMEOUTS, cluster_authority, create_token, make_dialer};
 
 #[test]
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
-    let Some(net) = Net::start(true) else { return };
+    let Some(net) = NetworkCluster::start(true) else {
+        return;
+    };
     until("all members to vote", || {
-        let members = net.kctl(&["cluster", "members"]).out;
+        let members = net.kctl(&["cluster", "members"]).stdout;
         (members.matches("voter").count() == 3).then_some(())
     });
     let token = net
@@ -36,8 +38,8 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
         .find(|member| *member != leader)
         .unwrap();
     for member in MEMBERS.into_iter().filter(|member| *member != follower) {
-        for host in [DESK, NODES[0]] {
-            net.hosts.deafen(member, host);
+        for host in [WORKSTATION, NODES[0]] {
+            net.hosts.drop_packets(member, host);
         }
     }
 
@@ -53,7 +55,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     ])
     .ok();
     let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
-    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
+    let source = plugins::working(net.dir.path(), "remote", "1.0.0");
     let stdout = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
     assert!(stdout.contains("on 3/3 nodes"), "{stdout}");
 
@@ -68,7 +70,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     .ok();
     kctl(&["operation", "status", removal.trim(), "-w"]).ok();
 
-    assert_eq!(NODES.map(|n| net.hups(n)), [2; 3]);
+    assert_eq!(NODES.map(|n| net.sighup_count(n)), [2; 3]);
     assert!(
         kctl(&["audit", "--plugin", "remote"])
             .ok()
@@ -81,7 +83,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
 #[test]
 fn a_login_and_a_join_work_through_a_forwarded_port() {
     let cluster = Cluster::start(3, 1);
-    let relay = Relay::to(
+    let relay = Relay::start(
         cluster.follower()["grpc"]
             .as_str()
             .unwrap()
@@ -125,7 +127,12 @@ fn only_members_may_forward_a_request() {
     let url = cluster.leader()["grpc"].as_str().unwrap().to_owned();
     // Sends a request that claims to be forwarded, and returns its error.
     let send_as_forwarded = |subject| {
-        let dialer = make_dialer(&cluster, &cluster_authority(&cluster), subject, LIFETIME);
+        let dialer = make_dialer(
+            &cluster,
+            &cluster_authority(&cluster),
+            subject,
+            CERTIFICATE_LIFETIME,
+        );
         let mut request = tonic::Request::new(StatusRequest {});
 
         // `null` in Base64: a caller without a certificate.

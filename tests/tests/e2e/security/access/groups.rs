@@ -5,15 +5,15 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kctl_control_plane::access::table::TABLE;
-use kctl_net::tls::LIFETIME;
+use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{ConfigWork, Grant};
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node_in;
-use kctl_tests::shapes::reshape;
+use kctl_tests::extra_nodes::new_node_in;
+use kctl_tests::kong_nodes::restart_with_settings;
 use kctl_tests::until;
-use kctl_tests::web::{block_on, exchange};
+use kctl_tests::web::{block_on, send_raw_request};
 use serde_json::json;
 use tonic::codegen::Body as _;
 
@@ -46,7 +46,7 @@ fn a_token_for_one_group_reads_no_configurations_of_another() {
     };
 
     let export = ["config", "export", "--with-secrets"];
-    assert_contains(&run("default", &export).out, "opensesame");
+    assert_contains(&run("default", &export).stdout, "opensesame");
     for args in [
         &export[..],
         &["config", "list"],
@@ -56,10 +56,10 @@ fn a_token_for_one_group_reads_no_configurations_of_another() {
     ] {
         let output = run("test", args);
         assert!(
-            output.err.contains("GROUP_NOT_ALLOWED"),
+            output.stderr.contains("GROUP_NOT_ALLOWED"),
             "{args:?}: {output:?}"
         );
-        assert!(output.out.is_empty(), "{args:?}: {output:?}");
+        assert!(output.stdout.is_empty(), "{args:?}: {output:?}");
     }
 }
 
@@ -68,7 +68,7 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     let file = cluster.temp().join("kong.yml");
     std::fs::write(&file, "_format_version: \"3.0\"\n").unwrap();
-    reshape(
+    restart_with_settings(
         &cluster.nodes()[0],
         &[
             ("database", "off"),
@@ -93,7 +93,7 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
                 &cluster,
                 &cluster_authority(&cluster),
                 Some(&format!("node/{node}")),
-                LIFETIME,
+                CERTIFICATE_LIFETIME,
             );
             let mut client = AgentServiceClient::new(
                 dialer.connect(&grpc_url(&cluster), TIMEOUTS).await.unwrap(),
@@ -160,7 +160,12 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
     let caller = |name, role: Option<&[&str]>, subject| Caller {
         name,
         token: role.map(|role| create_token(&cluster, &[&["--role"], role].concat())),
-        dialer: make_dialer(&cluster, &cluster_authority(&cluster), subject, LIFETIME),
+        dialer: make_dialer(
+            &cluster,
+            &cluster_authority(&cluster),
+            subject,
+            CERTIFICATE_LIFETIME,
+        ),
         passes_rule: |_| false,
     };
     let member = cluster.members().remove(0);
@@ -198,23 +203,23 @@ fn no_method_or_route_shows_a_secret_to_another_caller() {
         // Logging out would revoke the token, and the event stream never ends.
         for rule in TABLE
             .iter()
-            .filter(|rule| !rule.what.ends_with("/Logout") && rule.what != "GET /events")
+            .filter(|rule| !rule.endpoint.ends_with("/Logout") && rule.endpoint != "GET /events")
         {
-            let answers = match rule.what.split_once(' ') {
+            let answers = match rule.endpoint.split_once(' ') {
                 Some((_, route)) => {
                     let route = route
                         .replace("nodes/{id}", "nodes/kong-1")
                         .replace(['{', '}'], "");
-                    exchange(&caller.dialer, &format!("{http}{route}"), &bearer, "")
+                    send_raw_request(&caller.dialer, &format!("{http}{route}"), &bearer, "")
                 }
                 None => [EMPTY_MESSAGE, WITH_SECRETS]
-                    .map(|message| block_on(response_text(&caller, &url, rule.what, message)))
+                    .map(|message| block_on(response_text(&caller, &url, rule.endpoint, message)))
                     .concat(),
             };
             assert!(
                 !answers.contains("opensesame"),
                 "{} as {}",
-                rule.what,
+                rule.endpoint,
                 caller.name
             );
         }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_package::rock::source_rock;
+use kctl_package::rock::write_source_rock;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::rocks::{Files, TestRock, write_files};
 use serde_json::Value;
@@ -44,7 +44,7 @@ fn sources(rockspec: &str) -> Files {
 }
 
 fn write_zip(dir: &Path, name: &str, files: &Files) -> PathBuf {
-    std::fs::write(dir.join(name), source_rock(files).unwrap()).unwrap();
+    std::fs::write(dir.join(name), write_source_rock(files).unwrap()).unwrap();
     dir.join(name)
 }
 

@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Instant;
 
-use kctl_net::tls::{LIFETIME, Token};
+use kctl_net::tls::{CERTIFICATE_LIFETIME, Token};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
@@ -17,8 +17,8 @@ use kctl_shared::proto::agent::BootRequest;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, MemberFile};
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::relay::Relay;
-use kctl_tests::shapes::text;
 use kctl_tests::until;
 use kctl_tests::web::{block_on, status};
 use tokio::task::JoinSet;
@@ -36,11 +36,11 @@ struct Follower {
 
 impl Follower {
     fn join(cluster: &Cluster) -> Self {
-        let file = cluster.waiting_member(4, &cluster.leader()["grpc"].to_string());
+        let file = cluster.configure_joining_member(4, &cluster.leader()["grpc"].to_string());
         let config = fs::read_to_string(&file.path).unwrap();
         // The last URL in the file is the Raft address that the member advertises.
         let (before, raft) = config.rsplit_once("https://").unwrap();
-        let relay = Relay::to(raft.trim_end().trim_end_matches('"')).unwrap();
+        let relay = Relay::start(raft.trim_end().trim_end_matches('"')).unwrap();
         fs::write(&file.path, format!("{before}https://{}\"\n", relay.address)).unwrap();
 
         let follower = Self {
@@ -65,7 +65,7 @@ impl Follower {
         create_new_token: impl Fn() -> String,
         send_request: impl Fn(&str) -> T + Sync,
     ) -> T {
-        self.relay.cut();
+        self.relay.disconnect();
         let token = create_new_token();
         let catch_ups_before = cluster.metric(&self.file.http, CATCH_UPS_METRIC);
         let has_asked = || cluster.metric(&self.file.http, CATCH_UPS_METRIC) > catch_ups_before;
@@ -75,7 +75,7 @@ impl Follower {
             until("the follower to ask the leader", || {
                 (answer.is_finished() || has_asked()).then_some(())
             });
-            self.relay.mend();
+            self.relay.reconnect();
             answer.join().unwrap()
         });
         assert!(has_asked(), "the follower answered by itself: {answer:?}");
@@ -88,7 +88,12 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
     let cluster = Cluster::start(3, 1);
     let follower = Follower::join(&cluster);
     let MemberFile { grpc, http, .. } = &follower.file;
-    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let dialer = make_dialer(
+        &cluster,
+        &cluster_authority(&cluster),
+        None,
+        CERTIFICATE_LIFETIME,
+    );
     let create_viewer_token = || create_token(&cluster, &["--role", "viewer"]);
     let get = |token: &str| {
         block_on(status(
@@ -116,7 +121,7 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
         .ok();
 
     let create_join_token =
-        || text(&cluster.json(&["node", "token", "create"]), "token").to_owned();
+        || str_field(&cluster.json(&["node", "token", "create"]), "token").to_owned();
     let boot = |token: &str| {
         let node = "pod".into();
         let group = "default".into();
@@ -143,15 +148,20 @@ fn a_new_token_works_on_a_follower_whose_entries_are_delayed() {
     );
 
     // A follower that gets no entries at all says that it cannot tell.
-    follower.relay.cut();
+    follower.relay.disconnect();
     assert_eq!(get(&create_viewer_token()), 503);
 }
 
 #[test]
 fn unknown_tokens_cause_at_most_ten_catch_ups_a_second() {
     let cluster = Cluster::start(3, 1);
-    let http = text(&cluster.follower(), "http").to_owned();
-    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let http = str_field(&cluster.follower(), "http").to_owned();
+    let dialer = make_dialer(
+        &cluster,
+        &cluster_authority(&cluster),
+        None,
+        CERTIFICATE_LIFETIME,
+    );
     let pin = create_token(&cluster, &["--role", "viewer"])
         .parse::<Token>()
         .unwrap()

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kctl_net::network::{Tcp, dialer};
-use kctl_net::tls::{Keys, LIFETIME, Material, certify, new_key};
+use kctl_net::tls::{CERTIFICATE_LIFETIME, Keys, Material, new_key, request_certificate};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::agent_config;
+use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::kill;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
@@ -66,7 +66,7 @@ fn certificates_of_a_second_installation_and_of_a_decommissioned_node_are_revoke
     // Another machine gets a certificate under the name of the registered node.
     let token = create_join_token(&cluster).parse().unwrap();
     let subject = "node/kong-1".parse().unwrap();
-    let second_certificates = block_on(certify(
+    let second_certificates = block_on(request_certificate(
         Arc::new(Tcp),
         &token,
         &subject,
@@ -109,7 +109,12 @@ fn one_use_of_a_token_certifies_one_node() {
     let cluster = Cluster::start(1, 1);
     let token = create_join_token(&cluster);
     let (_, request) = new_key().unwrap();
-    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let dialer = make_dialer(
+        &cluster,
+        &cluster_authority(&cluster),
+        None,
+        CERTIFICATE_LIFETIME,
+    );
     let request_certificate = |subject: &str, request: &[u8]| {
         let token = token.clone();
         let subject = subject.to_owned();
@@ -155,7 +160,7 @@ fn retiring_the_authority_of_an_absent_node_needs_force_and_a_new_join_token() {
     cluster.kctl(&["cluster", "ca", "rotate"]).ok();
     let output = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
     assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.err.contains("from node/kong-2\n"), "{output:?}");
+    assert!(output.stderr.contains("from node/kong-2\n"), "{output:?}");
     cluster
         .kctl(&["cluster", "ca", "rotate", "--retire", "--force"])
         .ok();

@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kctl_control_plane::access::table::TABLE;
 use kctl_control_plane::state::access::Role;
-use kctl_net::tls::LIFETIME;
+use kctl_net::tls::CERTIFICATE_LIFETIME;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
-use kctl_sandbox::dev::access::administrator;
+use kctl_sandbox::dev::access::load_admin_credentials;
 use kctl_shared::proto::v1::GetOperationRequest;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_tests::cluster::{Cluster, KctlOutput};
@@ -98,7 +98,7 @@ impl<'a> Curl<'a> {
 
 fn build_package(cluster: &Cluster, name: &str) -> Package {
     load(
-        &plugins::good(cluster.temp(), name, "1.0.0"),
+        &plugins::working(cluster.temp(), name, "1.0.0"),
         &LoadOptions::default(),
         &NoEvaluator,
     )
@@ -120,7 +120,7 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
     let curl = Curl::new(&cluster, &follower, Some("operator"));
     let package = build_package(&cluster, "curled");
     let file = cluster.temp().join("curled.rock");
-    std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
+    std::fs::write(&file, rock::write_rock(&package).unwrap()).unwrap();
 
     let (status, release) = curl.import(&file, "");
     assert_eq!(status, 200, "{release}");
@@ -152,7 +152,7 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
 
     // Follow the operation over gRPC, and resume it over REST when it pauses.
     let final_state = block_on(async {
-        let (dialer, bearer) = administrator(&cluster.dir).unwrap();
+        let (dialer, bearer) = load_admin_credentials(&cluster.dir).unwrap();
         let channel = dialer
             .connect(follower["grpc"].as_str().unwrap(), TIMEOUTS)
             .await
@@ -173,7 +173,7 @@ fn an_install_with_curl_alone_is_followed_to_its_end_by_grpc_watch() {
     });
     assert_eq!(final_state.phase, "Succeeded");
     assert_eq!(
-        cluster.loaded_on("curled"),
+        cluster.loaded_versions("curled"),
         [Some("1.0.0".to_owned()), Some("1.0.0".to_owned())]
     );
 
@@ -303,7 +303,7 @@ fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
     let caller = |name, token: &Option<String>, subject, passes_rule| Caller {
         name,
         token: token.clone(),
-        dialer: make_dialer(&cluster, &own_authority, subject, LIFETIME),
+        dialer: make_dialer(&cluster, &own_authority, subject, CERTIFICATE_LIFETIME),
         passes_rule,
     };
     let callers = [
@@ -318,7 +318,7 @@ fn rest_calls_have_the_access_rules_and_size_limits_of_their_grpc_methods() {
     ];
     let mut methods: Vec<_> = TABLE
         .iter()
-        .filter_map(|rule| Some((rule.what.strip_prefix("kctl.v1.")?, rule)))
+        .filter_map(|rule| Some((rule.endpoint.strip_prefix("kctl.v1.")?, rule)))
         .collect();
 
     // Logging out revokes the caller's token, so it comes last.

@@ -46,7 +46,7 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
         }
         members[id - 1]
             .insert(Daemon::member(&cluster.member_config(id as u64)))
-            .until_said("member is up");
+            .wait_for_log("member is up");
     };
     let wait_for_key_change = || {
         let logs = [1, 2, 3].map(|id| cluster.member_config(id).with_extension("log"));
@@ -81,7 +81,7 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
     until("the secret", || {
         cluster
             .kctl(&["config", "export", "--with-secrets"])
-            .out
+            .stdout
             .contains("opensesame")
             .then_some(())
     });

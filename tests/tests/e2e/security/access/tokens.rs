@@ -5,14 +5,14 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use kctl_net::tls::LIFETIME;
-use kctl_sandbox::dev::access::administrator;
+use kctl_net::tls::CERTIFICATE_LIFETIME;
+use kctl_sandbox::dev::access::load_admin_credentials;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::newcomer::new_node;
+use kctl_tests::extra_nodes::new_node;
 use kctl_tests::process::kill;
 use kctl_tests::until;
-use kctl_tests::web::{block_on, exchange, status};
+use kctl_tests::web::{block_on, send_raw_request, status};
 use serde_json::Value;
 
 use super::machines::grpc_url;
@@ -39,7 +39,7 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
     });
     let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
     let output = KctlOutput::from(create.env("KCTL_TOKEN", &token).output().unwrap());
-    assert!(output.err.contains("TOKEN_WRONG_PURPOSE"), "{output:?}");
+    assert!(output.stderr.contains("TOKEN_WRONG_PURPOSE"), "{output:?}");
 
     // Of four concurrent logins, one succeeds.
     let logins = ["a", "b", "c", "d"].map(|name| {
@@ -61,7 +61,7 @@ fn a_restarted_member_does_not_call_the_newest_token_unknown() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
     let members = cluster.members();
     let leader = cluster.leader();
-    let (dialer, _) = administrator(&cluster.dir).unwrap();
+    let (dialer, _) = load_admin_credentials(&cluster.dir).unwrap();
     let url = format!("{}/metrics", leader["http"].as_str().unwrap());
     let newest = create_token(&cluster, &["--role", "viewer"]);
     for member in &members {
@@ -74,7 +74,7 @@ fn a_restarted_member_does_not_call_the_newest_token_unknown() {
 
     // Without a quorum the member may not know the token yet. It must not answer 401 then.
     let first_member = start(&leader);
-    first_member.until_said("member is up");
+    first_member.wait_for_log("member is up");
     assert!(
         matches!(request_status(), 200 | 503),
         "{}",
@@ -141,7 +141,7 @@ fn a_login_to_a_second_cluster_adds_a_context() {
         first
             .kctl(&["auth", "login", &grpc_url(&second), "--token", &token])
             .ok();
-        assert_contains(&first.kctl(&["auth", "whoami"]).out, name);
+        assert_contains(&first.kctl(&["auth", "whoami"]).stdout, name);
         assert!(contexts().contains(&first_token));
         assert_eq!(contexts().matches("[contexts.").count(), 2);
     }
@@ -165,11 +165,16 @@ fn a_member_closes_its_data_directory_to_other_users() {
 fn the_cookie_of_the_dashboard_is_no_token() {
     let cluster = Cluster::start(3, 1);
     let token = create_token(&cluster, &["--role", "admin"]);
-    let dialer = make_dialer(&cluster, &cluster_authority(&cluster), None, LIFETIME);
+    let dialer = make_dialer(
+        &cluster,
+        &cluster_authority(&cluster),
+        None,
+        CERTIFICATE_LIFETIME,
+    );
     let follower = cluster.follower();
     let leader = cluster.leader();
     let send_request = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
-        exchange(
+        send_raw_request(
             &dialer,
             &format!("{}{path}", member["http"].as_str().unwrap()),
             &format!("{header}\r\n"),

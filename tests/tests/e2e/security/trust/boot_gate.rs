@@ -6,7 +6,7 @@
 use std::fs;
 use std::os::unix::net::UnixListener;
 
-use kctl_tests::packaged::{ACCOUNT, KEY_GROUP, Master, write_with_mode};
+use kctl_tests::packaged::{KEY_GROUP, KONG_ACCOUNT, Master, write_with_mode};
 
 use super::{PLUGIN, Site, run};
 
@@ -17,8 +17,8 @@ fn stopped_site(master: Master) -> Option<Site> {
     site.kong.shut_down();
     site.kong.upgrade_package();
     site.kong
-        .as_kong(&format!("sed -i 's/,{PLUGIN}//' etc/kong.conf"));
-    site.kong.forget_calls();
+        .run_as_kong(&format!("sed -i 's/,{PLUGIN}//' etc/kong.conf"));
+    site.kong.clear_calls();
     Some(site)
 }
 
@@ -35,7 +35,7 @@ fn the_gate_tests_as_the_user_of_the_last_master_after_a_package_upgrade() {
         };
         let output = run(&mut site.kong.boot_gate());
         assert_eq!(output.code, 0, "{output:?}");
-        assert!(output.out.starts_with('✔'), "{output:?}");
+        assert!(output.stdout.starts_with('✔'), "{output:?}");
         site.start_kong();
         site.assert_runs("1.0.0");
     }
@@ -50,7 +50,7 @@ fn the_user_of_an_enabled_unit_overrides_that_of_the_last_master() {
     // Runs the gate with a fake systemctl, whose unit starts Kong as Kong's user.
     let calls_with_unit_state = |state: &str| {
         let unit = format!(
-            "Id=kong.service\nLoadState=loaded\nUnitFileState={state}\nJob=\nUser={ACCOUNT}\nSupplementaryGroups={KEY_GROUP}\n\
+            "Id=kong.service\nLoadState=loaded\nUnitFileState={state}\nJob=\nUser={KONG_ACCOUNT}\nSupplementaryGroups={KEY_GROUP}\n\
              AmbientCapabilities=cap_net_bind_service\nEnvironment=REGION=north\nExecStart={{ argv[]=nginx -p {} ; }}",
             site.kong.path("prefix").display()
         );
@@ -64,10 +64,10 @@ fn the_user_of_an_enabled_unit_overrides_that_of_the_last_master() {
             site.path("systemd").display(),
             std::env::var("PATH").unwrap()
         );
-        site.kong.forget_calls();
+        site.kong.clear_calls();
         let output = run(site.kong.boot_gate().env("PATH", path));
         assert_eq!(output.code, 0, "{output:?}");
-        assert!(output.out.starts_with('✔'), "{output:?}");
+        assert!(output.stdout.starts_with('✔'), "{output:?}");
         site.kong.calls()
     };
 
@@ -86,12 +86,12 @@ fn a_guessed_user_never_keeps_kong_down() {
 
     let output = run(&mut site.kong.boot_gate());
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(!output.out.contains('✔'), "{output:?}");
-    assert!(output.err.contains("guessed"), "{output:?}");
-    assert!(output.err.contains("not tested"), "{output:?}");
+    assert!(!output.stdout.contains('✔'), "{output:?}");
+    assert!(output.stderr.contains("guessed"), "{output:?}");
+    assert!(output.stderr.contains("not tested"), "{output:?}");
     let output = run(&mut site.doctor(&[]));
-    assert!(output.out.contains("guessed"), "{output:?}");
-    assert!(!output.out.contains("CONF_REFUSED"), "{output:?}");
+    assert!(output.stdout.contains("guessed"), "{output:?}");
+    assert!(!output.stdout.contains("CONF_REFUSED"), "{output:?}");
     assert!(!site.kong.calls().contains("call by 0"));
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -106,14 +106,18 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
     // A test that cannot run only causes a warning.
     let output = run(site.kong.boot_gate().env("TMPDIR", site.path("missing")));
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("SCRATCH_FAILED"), "{output:?}");
-    assert!(site.cluster.directive(&site.kong.node).contains(PLUGIN));
+    assert!(output.stderr.contains("SCRATCH_FAILED"), "{output:?}");
+    assert!(
+        site.cluster
+            .plugins_directive(&site.kong.node)
+            .contains(PLUGIN)
+    );
 
     // A listed plugin without files fails the gate.
     site.kong
-        .as_kong("sed -i 's/= bundled/= bundled,ghost/' etc/kong.conf");
+        .run_as_kong("sed -i 's/= bundled/= bundled,ghost/' etc/kong.conf");
     run(&mut site.kong.boot_gate()).fails_with("ghost");
-    site.kong.as_kong("sed -i 's/,ghost//' etc/kong.conf");
+    site.kong.run_as_kong("sed -i 's/,ghost//' etc/kong.conf");
 
     // Damage to kctl's own files only causes a warning.
     for (file, code) in [
@@ -126,7 +130,7 @@ fn only_the_failure_of_a_plugin_keeps_kong_down() {
         fs::write(file, "damaged").unwrap();
         let output = run(&mut site.kong.boot_gate());
         assert_eq!(output.code, 0, "{output:?}");
-        assert!(output.err.contains(code), "{output:?}");
+        assert!(output.stderr.contains(code), "{output:?}");
     }
     site.start_kong();
     site.assert_runs("1.0.0");
@@ -137,7 +141,7 @@ fn the_gate_deletes_only_the_stale_sockets_of_the_prefix() {
     let Some(site) = stopped_site(Master::Root) else {
         return;
     };
-    site.kong.as_kong("mkdir -p prefix/sockets");
+    site.kong.run_as_kong("mkdir -p prefix/sockets");
     let stale_sockets =
         ["prefix/worker_events.sock", "prefix/sockets/old"].map(|name| site.path(name));
     for socket in &stale_sockets {
@@ -153,7 +157,7 @@ fn the_gate_deletes_only_the_stale_sockets_of_the_prefix() {
     // The gate does not follow a link that leads out of the prefix.
     UnixListener::bind(site.path("roots.socket")).unwrap();
     site.kong
-        .as_kong("rm -r prefix/sockets; ln -s .. prefix/sockets");
+        .run_as_kong("rm -r prefix/sockets; ln -s .. prefix/sockets");
     run(&mut site.kong.boot_gate()).ok();
     assert!(site.path("roots.socket").exists());
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::go::{self, Mode};
-use kctl_tests::lone::LoneKong;
-use kctl_tests::packaged::{Master, can_switch_users, give_to_kong, write_with_mode};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::local_kong::LocalKong;
+use kctl_tests::packaged::{Master, can_switch_users, chown_to_kong, write_with_mode};
 use kctl_tests::process::kill;
-use kctl_tests::shapes::{reshape, text};
 use kctl_tests::until;
 
 use super::{PLUGIN, Site, run};
@@ -25,8 +25,8 @@ fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
     if !go::can_build() {
         return None;
     }
-    let proxy = text(&site.kong.node, "proxy").trim_start_matches("http://");
-    reshape(
+    let proxy = str_field(&site.kong.node, "proxy").trim_start_matches("http://");
+    restart_with_settings(
         &site.kong.node,
         &[
             ("proxy_listen", proxy),
@@ -41,7 +41,7 @@ fn start_with_go_plugin(master: Master) -> Option<(Site, PathBuf)> {
         .install(&go::build(site.cluster.temp(), "1.0.0", Mode::Good))
         .ok();
     go::guard_route(&site.kong.node, go::NAME);
-    go::until_guarded(std::slice::from_ref(&site.kong.node));
+    go::wait_until_guarded(std::slice::from_ref(&site.kong.node));
     let home = until("one server", || {
         let mut homes = fs::read_dir(site.kong.path("lua_dir").join("run")).unwrap();
         let first = homes.next()?;
@@ -65,13 +65,13 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
         &format!("#!/bin/sh\ntouch {}\n", site.path("ran-as-root").display()),
         0o755,
     );
-    give_to_kong(&former_dir);
+    chown_to_kong(&former_dir);
     for pid in go::processes(&former_dir, KEEPER) {
         kill(&pid.into());
     }
 
     // The agent moves to a directory of its own, and clients notice nothing.
-    let affected_nodes = go::wrong_answers(&[site.kong.node.clone()], || {
+    let affected_nodes = go::wrong_statuses_during(&[site.kong.node.clone()], || {
         site.kong.start_agent();
         until("the former server to end", || {
             assert!(!site.path("ran-as-root").exists());
@@ -97,7 +97,7 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
     run(&mut site.kong.boot_gate()).ok();
     site.start_kong();
     site.assert_runs("1.0.0");
-    assert_eq!(go::answers(&site.kong.node), go::RIGHT);
+    assert_eq!(go::probe_statuses(&site.kong.node), go::EXPECTED_STATUSES);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn an_outdated_keeper_is_replaced_while_its_server_keeps_running() {
         Some(go::processes(&lua_dir, KEEPER)).filter(|pids| pids.len() == 1 && *pids != keepers)
     });
     assert!(fs::read(&keeper).unwrap() == fs::read(kctl_binary()).unwrap());
-    assert_eq!(go::answers(&site.kong.node), go::RIGHT);
+    assert_eq!(go::probe_statuses(&site.kong.node), go::EXPECTED_STATUSES);
     assert_eq!(go::processes(&lua_dir, go::NAME), servers);
 }
 
@@ -134,7 +134,7 @@ fn root_starts_no_local_directory_that_others_can_change() {
     if !can_switch_users() {
         return;
     }
-    let lone = LoneKong::start();
+    let lone = LocalKong::start();
     let list_in = |directory: &Path| {
         run(lone
             .command(&["plugin", "list"])
@@ -142,7 +142,7 @@ fn root_starts_no_local_directory_that_others_can_change() {
     };
     let home = lone.temp().join("home");
     list_in(&home.join("in-use")).ok();
-    std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::STRANGER), None).unwrap();
+    std::os::unix::fs::chown(&home, Some(kctl_tests::packaged::UNRELATED_UID), None).unwrap();
     let writable_dir = lone.temp().join("open");
     fs::create_dir(&writable_dir).unwrap();
     fs::set_permissions(&writable_dir, Permissions::from_mode(0o777)).unwrap();
@@ -154,5 +154,5 @@ fn root_starts_no_local_directory_that_others_can_change() {
     }
     let output = list_in(&home.join("in-use"));
     assert_eq!(output.code, 0, "{output:?}");
-    assert!(output.err.contains("others can replace"), "{output:?}");
+    assert!(output.stderr.contains("others can replace"), "{output:?}");
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
-use kctl_tests::packaged::{Master, give_to_kong, kongs_user, write_with_mode};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::packaged::{Master, chown_to_kong, kong_user_id, write_with_mode};
 use kctl_tests::{plugins, until};
 
 use super::{PLUGIN, ROOT_SECRET, Site, run};
@@ -24,7 +24,7 @@ const LOG_FILE_ARGUMENTS: &str =
 fn start_unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)>) -> Option<Site> {
     let mut site = Site::without_agent(Master::KongsUser)?;
     let extra_settings = settings(&site);
-    let proxy = text(&site.kong.node, "proxy").trim_start_matches("http://");
+    let proxy = str_field(&site.kong.node, "proxy").trim_start_matches("http://");
     let mut lines = vec![
         ("proxy_listen", proxy),
         ("ssl_cert", ""),
@@ -36,7 +36,7 @@ fn start_unprivileged(settings: impl FnOnce(&Site) -> Vec<(&'static str, String)
             .map(|(key, value)| (*key, value.as_str())),
     );
     site.kong.upgrade_package();
-    reshape(&site.kong.node, &lines);
+    restart_with_settings(&site.kong.node, &lines);
     site.kong.start_agent();
     Some(site)
 }
@@ -95,8 +95,8 @@ fn root_never_runs_an_executable_of_kongs_user() {
 
     // Nor when Kong is down and its prefix is not prepared.
     site.kong.shut_down();
-    site.kong.forget_calls();
-    site.kong.as_kong("rm prefix/.kong_env");
+    site.kong.clear_calls();
+    site.kong.run_as_kong("rm prefix/.kong_env");
     run(&mut site.kong.boot_gate()).ok();
     run(&mut site.doctor(&[]));
     assert!(site.kong.calls().contains("call by"));
@@ -115,7 +115,7 @@ fn a_plugin_has_only_the_rights_of_the_master() {
         site.path("calls").display()
     );
     site.cluster
-        .install_unjudged(&plugins::with_code(
+        .install_without_lint(&plugins::with_code(
             site.cluster.temp(),
             PLUGIN,
             "1.0.0",
@@ -146,7 +146,7 @@ fn kongs_commands_get_no_environment_variable_of_root() {
     site.before_each_command(LOG_FILE_ARGUMENTS);
 
     for mut command in [site.kong.boot_gate(), site.doctor(&[])] {
-        site.kong.forget_calls();
+        site.kong.clear_calls();
         run(command
             .env("DEPLOY_TOKEN", ROOT_SECRET)
             .env("KONG_ADMIN_TOKEN", ROOT_SECRET));
@@ -182,7 +182,7 @@ fn root_does_not_write_through_links_beside_the_declarative_file() {
     };
 
     // Links in the places of kctl's backup and temporary files.
-    site.kong.as_kong(
+    site.kong.run_as_kong(
         "for name in kong.yml.before-kctl .kong.yml.kctl-new .kong.conf.kctl-new; \
          do ln -s ../created etc/$name; done",
     );
@@ -196,7 +196,7 @@ fn root_does_not_write_through_links_beside_the_declarative_file() {
     );
     assert_eq!(
         fs::metadata(site.path("etc/kong.yml")).unwrap().uid(),
-        kongs_user()
+        kong_user_id()
     );
 }
 
@@ -213,23 +213,23 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
     write_with_mode(&site.path("other.conf"), "level = 1\n", 0o644);
 
     // The link gives Kong's user no read access to a private file.
-    site.kong.as_kong("ln -sf ../closed.conf etc/kong.conf");
+    site.kong.run_as_kong("ln -sf ../closed.conf etc/kong.conf");
     let output = run(&mut site.doctor(&[]));
     assert!(!site.kong.calls().contains(ROOT_SECRET));
-    assert!(output.out.contains("CONF_UNREADABLE"), "{output:?}");
+    assert!(output.stdout.contains("CONF_UNREADABLE"), "{output:?}");
 
     // Nor write access to a readable one, through the agent or through `kctl conf`.
-    site.kong.as_kong("ln -sf ../open.conf etc/kong.conf");
+    site.kong.run_as_kong("ln -sf ../open.conf etc/kong.conf");
     site.install("1.0.0").fails_with("chown -h root");
     site.kong.stop_agent();
 
-    site.kong.as_kong("ln -sf ../other.conf etc/kong.conf");
+    site.kong.run_as_kong("ln -sf ../other.conf etc/kong.conf");
     let edit = [
         "conf",
         "add",
         PLUGIN,
         "--conf",
-        text(&site.kong.node, "conf"),
+        str_field(&site.kong.node, "conf"),
     ];
     site.cluster.kctl(&edit).fails_with("CONF_OWNER");
 
@@ -245,7 +245,7 @@ fn a_link_in_place_of_kong_conf_gives_no_access_to_files_of_root() {
 #[test]
 fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
     let Some(site) = start_unprivileged(|site| {
-        let source = plugins::good(&site.path("etc"), "by-hand", "1.0.0");
+        let source = plugins::working(&site.path("etc"), "by-hand", "1.0.0");
         vec![
             ("plugins", "bundled,by-hand".into()),
             ("lua_package_path", format!("{}/?.lua;;", source.display())),
@@ -255,7 +255,7 @@ fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
     };
     write_with_mode(&site.path("roots"), ROOT_SECRET, 0o600);
     site.kong
-        .as_kong("ln -s \"$PWD/roots\" etc/by-hand-1.0.0/kong/plugins/by-hand/more.lua");
+        .run_as_kong("ln -s \"$PWD/roots\" etc/by-hand-1.0.0/kong/plugins/by-hand/more.lua");
     let plugin_file = site.path("etc/by-hand-1.0.0/kong/plugins/by-hand/closed.lua");
     write_with_mode(&plugin_file, "return 1", 0o600);
 
@@ -270,7 +270,7 @@ fn the_doctor_does_not_make_a_linked_file_of_root_readable() {
     // Nor a file that the Lua path names.
     write_with_mode(&site.path("keys/key"), ROOT_SECRET, 0o600);
     site.kong
-        .as_kong("sed -i \"s,^lua_package_path = ,&$PWD/keys/key;,\" etc/kong.conf");
+        .run_as_kong("sed -i \"s,^lua_package_path = ,&$PWD/keys/key;,\" etc/kong.conf");
     run(&mut site.doctor(&["--fix", "--yes"]));
     assert_eq!(
         fs::metadata(site.path("keys/key")).unwrap().mode() & 0o777,
@@ -300,7 +300,7 @@ fn links_made_by_root_keep_working_after_the_package_changes_their_owner() {
         }
         symlink(site.path("release-1"), site.path("etc/..data")).unwrap();
         site.kong.upgrade_package();
-        reshape(
+        restart_with_settings(
             &site.kong.node,
             &Vec::from_iter(settings.iter().map(|(key, value)| (*key, value.as_str()))),
         );
@@ -348,7 +348,7 @@ fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
 
     for part in ["tree/share/lua", "tree/lib/luarocks"] {
         fs::create_dir_all(site.path(part).join("5.1")).unwrap();
-        give_to_kong(&site.path(part));
+        chown_to_kong(&site.path(part));
     }
 
     // An earlier kctl created this directory as root.
@@ -356,7 +356,7 @@ fn a_luarocks_or_a_tree_of_kongs_user_is_never_used_as_root() {
     site.kong.start_agent();
 
     site.install_with("1.0.0", &["--method", "luarocks"]).ok();
-    let files = site.cluster.files(&site.kong.node, PLUGIN);
+    let files = site.cluster.plugin_files(&site.kong.node, PLUGIN);
     assert!(!files.is_empty());
     assert!(
         files

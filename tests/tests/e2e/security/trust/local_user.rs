@@ -7,17 +7,17 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kctl_tests::cluster::{get, request};
-use kctl_tests::hosts::Daemon;
-use kctl_tests::lone::LoneKong;
-use kctl_tests::packaged::{Master, STRANGER, can_switch_users, shell_as, write_with_mode};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::hosts::HostProcess;
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
+use kctl_tests::local_kong::LocalKong;
+use kctl_tests::packaged::{Master, UNRELATED_UID, can_switch_users, shell_as, write_with_mode};
 use kctl_tests::{plugins, until};
 
 use super::{PLUGIN, ROOT_SECRET, Site, run};
 
 /// Starts a command, and waits until it prints a line. The commands here then block on their input.
-fn spawn_until_ready(command: &mut Command) -> Daemon {
-    let mut process = Daemon(
+fn spawn_until_ready(command: &mut Command) -> HostProcess {
+    let mut process = HostProcess(
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -32,9 +32,9 @@ fn spawn_until_ready(command: &mut Command) -> Daemon {
     process
 }
 
-fn lock_as_other_user(directory: &Path) -> Daemon {
+fn lock_as_other_user(directory: &Path) -> HostProcess {
     spawn_until_ready(&mut shell_as(
-        STRANGER,
+        UNRELATED_UID,
         directory,
         "exec 9<.; flock 9; echo locked; read",
     ))
@@ -46,7 +46,7 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         return;
     };
     site.kong.shut_down();
-    let prefix = text(&site.kong.node, "prefix");
+    let prefix = str_field(&site.kong.node, "prefix");
 
     // Two processes with a master's title: one of another user, and one in another mount namespace.
     let fake_master = format!(
@@ -61,7 +61,7 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
     ]);
 
     for mut impostor in [
-        shell_as(STRANGER, &site.kong.home, &fake_master),
+        shell_as(UNRELATED_UID, &site.kong.home, &fake_master),
         in_container,
     ] {
         let impostor = spawn_until_ready(&mut impostor);
@@ -74,9 +74,20 @@ fn the_title_of_a_master_does_not_make_a_process_kong() {
         let gate_output = run(&mut site.kong.boot_gate());
         fs::remove_file(site.path("prefix/pids/nginx.pid")).unwrap();
 
-        assert!(!site.kong.calls().contains(&format!("call by {STRANGER}")));
-        assert!(doctor_output.out.contains("KONG_DOWN"), "{doctor_output:?}");
-        assert!(gate_output.out.contains("kong.conf was"), "{gate_output:?}");
+        assert!(
+            !site
+                .kong
+                .calls()
+                .contains(&format!("call by {UNRELATED_UID}"))
+        );
+        assert!(
+            doctor_output.stdout.contains("KONG_DOWN"),
+            "{doctor_output:?}"
+        );
+        assert!(
+            gate_output.stdout.contains("kong.conf was"),
+            "{gate_output:?}"
+        );
     }
 }
 
@@ -96,7 +107,7 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
         } else {
             String::new()
         };
-        reshape(
+        restart_with_settings(
             &site.kong.node,
             &[
                 ("nginx_http_add_header", &format!("X-Token {ROOT_SECRET}")),
@@ -133,7 +144,7 @@ fn another_user_can_neither_read_nor_call_a_scratch_kong() {
                     == 0
             };
             let can_root_read = can_read_secret(0);
-            let can_other_user_read = can_read_secret(STRANGER);
+            let can_other_user_read = can_read_secret(UNRELATED_UID);
             let (get_status, _) = get(&format!("http://{admin}/")).unwrap();
             let (post_status, _) = request(
                 reqwest::Method::POST,
@@ -171,7 +182,7 @@ fn locks_of_another_user_do_not_stop_the_agent() {
     fs::write(
         &other,
         config.replace(
-            text(&site.kong.node, "agent_dir"),
+            str_field(&site.kong.node, "agent_dir"),
             site.path("other").to_str().unwrap(),
         ),
     )
@@ -184,9 +195,9 @@ fn locks_of_another_user_do_not_stop_a_local_command() {
     if !can_switch_users() {
         return;
     }
-    let lone = LoneKong::start();
-    let _prefix_lock = lock_as_other_user(Path::new(text(&lone.node, "prefix")));
-    lone.install(&plugins::good(lone.temp(), PLUGIN, "1.0.0"))
+    let lone = LocalKong::start();
+    let _prefix_lock = lock_as_other_user(Path::new(str_field(&lone.node, "prefix")));
+    lone.install(&plugins::working(lone.temp(), PLUGIN, "1.0.0"))
         .ok();
     let _directory_lock = lock_as_other_user(&lone.directory());
     lone.kctl(&["plugin", "remove", PLUGIN, "--yes"]).ok();

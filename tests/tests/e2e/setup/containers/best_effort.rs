@@ -8,8 +8,8 @@ use std::fs;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::container::{Container, Pod};
 use kctl_tests::daemon::Daemon;
-use kctl_tests::process::{hold, signal, stop};
-use kctl_tests::shapes::{text, use_on_route};
+use kctl_tests::kong_nodes::{str_field, use_on_route};
+use kctl_tests::process::{freeze, signal, stop};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ const BEST_EFFORT_NOTICE: &str = "--best-effort: starting with the plugins that 
 pub(super) fn start_cluster() -> Cluster {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "1.0.0"))
         .ok();
     cluster
 }
@@ -30,9 +30,9 @@ pub(super) fn start_cluster() -> Cluster {
 fn best_effort_pod(cluster: &Cluster, id: &str) -> Pod {
     let mut pod = Pod::new(cluster, id);
     let token = cluster.json(&["node", "token", "create", "--uses", "unlimited"]);
-    pod.set("KCTL_JOIN_TOKEN", text(&token, "token"));
-    pod.set("KCTL_BEST_EFFORT", "true");
-    pod.set("KCTL_WAIT", "200ms");
+    pod.set_variable("KCTL_JOIN_TOKEN", str_field(&token, "token"));
+    pod.set_variable("KCTL_BEST_EFFORT", "true");
+    pod.set_variable("KCTL_WAIT", "200ms");
     pod
 }
 
@@ -46,8 +46,8 @@ pub(super) fn restart_member(cluster: &Cluster) -> Daemon {
 
 /// Starts Kong, and waits until it answers. Unlike [`Pod::start`], this needs no member.
 pub(super) fn start_kong(pod: &Pod) -> Container {
-    let container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
-    until("the pod's Kong", || pod.loaded());
+    let container = pod.spawn(pod.supervised_command(&[pod.kong(), "start"]));
+    until("the pod's Kong", || pod.loaded_plugins());
     container
 }
 
@@ -66,12 +66,12 @@ fn until_proven(cluster: &Cluster, pod: &Pod, count: usize) {
 fn a_new_pod_starts_through_the_hook_and_joins_later() {
     let cluster = start_cluster();
     cluster
-        .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "second", "1.0.0"))
         .ok();
     let mut pod = best_effort_pod(&cluster, "pod");
-    let volume = pod.unset("KCTL_DIR").unwrap();
+    let volume = pod.unset_variable("KCTL_DIR").unwrap();
     cluster.kctl(&["node-agent", "copy-to", &volume]).ok();
-    pod.set("BASH_ENV", &format!("{volume}/hook"));
+    pod.set_variable("BASH_ENV", &format!("{volume}/hook"));
     let entrypoint = write_entrypoint(&pod);
     stop(&cluster.members()[0]["pid"]);
 
@@ -82,27 +82,30 @@ fn a_new_pod_starts_through_the_hook_and_joins_later() {
         .unwrap();
     let job = KctlOutput::from(job);
     assert_eq!(job.code, 7, "{job:?}");
-    assert_eq!(job.out, "bundled\n", "{job:?}");
-    assert!(job.err.contains(BEST_EFFORT_NOTICE), "{job:?}");
+    assert_eq!(job.stdout, "bundled\n", "{job:?}");
+    assert!(job.stderr.contains(BEST_EFFORT_NOTICE), "{job:?}");
 
     let mut container = pod.spawn(pod.command(&[&entrypoint, "kong", "docker-start"]));
-    assert_eq!(until("the pod's Kong", || pod.loaded()).get("moody"), None);
-    assert_contains(&container.said(), BEST_EFFORT_NOTICE);
+    assert_eq!(
+        until("the pod's Kong", || pod.loaded_plugins()).get("moody"),
+        None
+    );
+    assert_contains(&container.read_log(), BEST_EFFORT_NOTICE);
     until("the agent to look for a member", || {
         container
-            .said()
+            .read_log()
             .contains("no certificate yet")
             .then_some(())
     });
-    let master = container.master();
+    let master = container.master_pid();
 
     // With the member back, one reload adds both plugins.
     let _member = restart_member(&cluster);
     until_proven(&cluster, &pod, 2);
     use_on_route(&cluster, "moody");
     wait_for_version(&pod, "1.0.0");
-    assert_eq!(container.master(), master);
-    assert_eq!(container.said().matches("(SIGHUP) received").count(), 1);
+    assert_eq!(container.master_pid(), master);
+    assert_eq!(container.read_log().matches("(SIGHUP) received").count(), 1);
     assert_eq!(container.stop("QUIT"), Some(0));
 }
 
@@ -111,20 +114,20 @@ fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
     let cluster = start_cluster();
     use_on_route(&cluster, "moody");
     let mut pod = best_effort_pod(&cluster, "pod");
-    let copy = plugins::good(cluster.temp(), "moody", "0.9.0");
-    pod.set("KONG_PLUGINS", "bundled,moody");
-    pod.set(
+    let copy = plugins::working(cluster.temp(), "moody", "0.9.0");
+    pod.set_variable("KONG_PLUGINS", "bundled,moody");
+    pod.set_variable(
         "KONG_LUA_PACKAGE_PATH",
         &format!("{}/?.lua;;", copy.display()),
     );
     let member = &cluster.members()[0]["pid"];
-    hold(member);
+    freeze(member);
 
     let container = start_kong(&pod);
     wait_for_version(&pod, "0.9.0");
     until("the agent to look for a member", || {
         container
-            .said()
+            .read_log()
             .contains("no certificate yet")
             .then_some(())
     });
@@ -138,7 +141,7 @@ fn a_copy_in_the_image_serves_until_a_hanging_member_answers() {
 fn a_volume_gives_its_intact_plugins_to_any_container() {
     let cluster = start_cluster();
     cluster
-        .install(&plugins::good(cluster.temp(), "second", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "second", "1.0.0"))
         .ok();
     let mut pod = best_effort_pod(&cluster, "pod");
     let mut container = pod.start(&cluster);
@@ -164,13 +167,13 @@ fn a_volume_gives_its_intact_plugins_to_any_container() {
     )
     .unwrap();
     let mut container = start_kong(&pod);
-    assert_contains(&container.said(), "it lacks second 1.0.0");
+    assert_contains(&container.read_log(), "it lacks second 1.0.0");
     assert!(has_loaded(&pod, "moody"));
     assert!(!has_loaded(&pod, "second"));
     assert_eq!(container.stop("QUIT"), Some(0));
 
     // Under another name, the node has no spec.
-    pod.set("KCTL_NODE", "successor");
+    pod.set_variable("KCTL_NODE", "successor");
     pod.node["id"] = "successor".into();
     let _container = start_kong(&pod);
     assert!(has_loaded(&pod, "moody"));
@@ -192,17 +195,17 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
         "_format_version: '3.0'\nplugins:\n- name: moody\n",
     )
     .unwrap();
-    dbless.set("KONG_DATABASE", "off");
-    dbless.set("KONG_DECLARATIVE_CONFIG", &dbless.path("kong.yml"));
+    dbless.set_variable("KONG_DATABASE", "off");
+    dbless.set_variable("KONG_DECLARATIVE_CONFIG", &dbless.path("kong.yml"));
     stop(&cluster.members()[0]["pid"]);
 
     let assert_container_fails = |pod: &Pod, args: &[&str]| {
-        let mut container = pod.spawn(pod.under_run(args));
+        let mut container = pod.spawn(pod.supervised_command(args));
         until("the container to end", || {
             (!container.is_running()).then_some(())
         });
-        assert_ne!(container.exit_code(), Some(0));
-        let log = container.said();
+        assert_ne!(container.wait_for_exit(), Some(0));
+        let log = container.read_log();
         let last_line = log.lines().last().unwrap();
         assert!(last_line.contains("IN_USE_NOT_ENABLED"), "{log}");
         assert!(last_line.contains("configuration uses moody,"), "{log}");
@@ -210,7 +213,7 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
     assert_container_fails(&pod, &[pod.kong(), "start"]);
     assert_container_fails(&dbless, &[dbless.kong(), "start"]);
 
-    pod.set("KONG_NGINX_DAEMON", "on");
+    pod.set_variable("KONG_NGINX_DAEMON", "on");
     assert_container_fails(
         &pod,
         &[
@@ -227,15 +230,15 @@ fn other_failures_of_the_boot_gate_start_the_command_without_the_rejected_plugin
     let mut pod = best_effort_pod(&cluster, "pod");
     let assert_starts_despite = |pod: &Pod, code: &str| {
         let output = KctlOutput::from(
-            pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
+            pod.supervised_command(&["sh", "-c", "echo $KONG_PLUGINS"])
                 .output()
                 .unwrap(),
         );
-        assert!(output.err.contains(code), "{output:?}");
-        assert!(output.err.contains(BEST_EFFORT_NOTICE), "{output:?}");
+        assert!(output.stderr.contains(code), "{output:?}");
+        assert!(output.stderr.contains(BEST_EFFORT_NOTICE), "{output:?}");
         assert_eq!(output.ok(), "bundled\n");
     };
-    pod.set("KCTL_WAIT", "60s");
+    pod.set_variable("KCTL_WAIT", "60s");
 
     require_signatures(&mut pod);
     assert_starts_despite(&pod, "SIGNATURE_MISSING");
@@ -260,8 +263,8 @@ fn without_a_member_the_error_is_no_spec_and_its_hint_works() {
         ];
         let args = [&run[..], flags, &["--", "echo", "kong", "docker-start"]].concat();
         let output = KctlOutput::from(pod.command(&args).output().unwrap());
-        assert!(output.err.contains("NO_SPEC"), "{output:?}");
-        assert!(!output.err.contains("CONFIG_INVALID"), "{output:?}");
+        assert!(output.stderr.contains("NO_SPEC"), "{output:?}");
+        assert!(!output.stderr.contains("CONFIG_INVALID"), "{output:?}");
         output
     };
 

@@ -5,8 +5,8 @@ use std::fs;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::container::Pod;
+use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::process::stop;
-use kctl_tests::shapes::use_on_route;
 use kctl_tests::{plugins, until};
 
 use super::best_effort::{restart_member, start_cluster, start_kong};
@@ -22,7 +22,7 @@ fn pod_with_fallback(cluster: &Cluster, id: &str) -> Pod {
     cluster
         .kctl(&["plugin", "export", "--installed", "--to", &dir])
         .ok();
-    pod.set("KCTL_FALLBACK_DIR", &dir);
+    pod.set_variable("KCTL_FALLBACK_DIR", &dir);
     pod
 }
 
@@ -32,11 +32,11 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
     use_on_route(&cluster, "moody");
     // One pod's export predates an upgrade and a removal. The other's is current.
     cluster
-        .install(&plugins::good(cluster.temp(), "gone", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "gone", "1.0.0"))
         .ok();
     let stale_pod = pod_with_fallback(&cluster, "stale");
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "2.0.0"))
         .ok();
     cluster.remove("gone").ok();
     let current_pod = pod_with_fallback(&cluster, "current");
@@ -47,13 +47,17 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
     wait_for_version(&stale_pod, "1.0.0");
     wait_for_version(&current_pod, "2.0.0");
     assert!(has_loaded(&stale_pod, "gone"));
-    assert_contains(&stale_container.said(), FALLBACK_NOTICE);
+    assert_contains(&stale_container.read_log(), FALLBACK_NOTICE);
 
     // With the member back, only the stale pod has to reload.
     let _member = restart_member(&cluster);
     wait_for_version(&stale_pod, "2.0.0");
     until("the removed plugin to go", || {
-        stale_pod.loaded()?.get("gone").is_none().then_some(())
+        stale_pod
+            .loaded_plugins()?
+            .get("gone")
+            .is_none()
+            .then_some(())
     });
     wait_for_status(
         &cluster,
@@ -64,12 +68,12 @@ fn new_pods_serve_from_the_fallback_and_catch_up() {
         "current: started from the fallback with moody 2.0.0, because no member answered\n",
     );
     wait_for_status(&cluster, "✔ Nothing needs attention.");
-    assert!(!current_container.said().contains("(SIGHUP) received"));
+    assert!(!current_container.read_log().contains("(SIGHUP) received"));
 
     // With a member, the fallback leaves no trace.
     current_container.stop("QUIT");
     let restarted = current_pod.start(&cluster);
-    assert!(!restarted.said().contains(FALLBACK_NOTICE));
+    assert!(!restarted.read_log().contains(FALLBACK_NOTICE));
     assert!(!cluster.kctl(&["status"]).ok().contains("current: started"));
 }
 
@@ -80,7 +84,7 @@ fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected(
         ["damaged", "strict", "rejected"].map(|id| pod_with_fallback(&cluster, id));
     let run = |pod: &Pod| {
         KctlOutput::from(
-            pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"])
+            pod.supervised_command(&["sh", "-c", "echo $KONG_PLUGINS"])
                 .output()
                 .unwrap(),
         )
@@ -96,18 +100,18 @@ fn a_fallback_is_not_used_if_it_is_damaged_or_unsigned_or_the_token_is_rejected(
     let with_member = run(&damaged_pod);
     assert!(
         with_member
-            .err
+            .stderr
             .contains("the files of moody 1.0.0 were changed"),
         "{with_member:?}"
     );
     assert_eq!(with_member.ok(), "bundled,moody\n");
-    rejected_pod.set("KCTL_GROUP", "other");
+    rejected_pod.set_variable("KCTL_GROUP", "other");
     run(&rejected_pod).fails_with("rejects this agent");
 
     // Without a member, neither a damaged nor an unsigned fallback is used.
     stop(&cluster.members()[0]["pid"]);
-    damaged_pod.set("KCTL_DIR", &damaged_pod.path("new"));
-    damaged_pod.set("KCTL_WAIT", "200ms");
+    damaged_pod.set_variable("KCTL_DIR", &damaged_pod.path("new"));
+    damaged_pod.set_variable("KCTL_WAIT", "200ms");
     run(&damaged_pod).fails_with("NO_SPEC");
     run(&strict_pod).fails_with("SIGNATURE_MISSING");
 }

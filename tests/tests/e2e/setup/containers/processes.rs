@@ -8,8 +8,8 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, request};
 use kctl_tests::container::Pod;
-use kctl_tests::process::{hold, kill, signal, until_ended};
-use kctl_tests::shapes::text;
+use kctl_tests::kong_nodes::str_field;
+use kctl_tests::process::{freeze, kill, signal, wait_for_exit};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
@@ -25,21 +25,21 @@ fn kong_outlives_a_killed_agent_and_does_not_wait_for_a_stopped_one() {
     let cluster = start_with_plugin_in_use();
     let pod = Pod::new(&cluster, "pod");
     let mut container = pod.start(&cluster);
-    let master = container.master();
-    let first_agent = container.agent().unwrap();
+    let master = container.master_pid();
+    let first_agent = container.agent_pid().unwrap();
 
     kill(&first_agent);
     let second_agent = until("another agent", || {
-        container.agent().filter(|agent| *agent != first_agent)
+        container.agent_pid().filter(|agent| *agent != first_agent)
     });
     cluster
-        .install(&plugins::good(cluster.temp(), "moody", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "moody", "2.0.0"))
         .ok();
-    assert_eq!(container.master(), master);
+    assert_eq!(container.master_pid(), master);
 
     // A frozen agent delays neither a reload nor the end of the container.
-    hold(&second_agent);
-    let reloads = || container.said().matches("(SIGHUP) received").count();
+    freeze(&second_agent);
+    let reloads = || container.read_log().matches("(SIGHUP) received").count();
     let before = reloads();
     signal(&container.pid(), "HUP");
     until("the reload in the log", || {
@@ -48,7 +48,7 @@ fn kong_outlives_a_killed_agent_and_does_not_wait_for_a_stopped_one() {
     wait_for_version(&pod, "2.0.0");
 
     assert_eq!(container.stop("TERM"), Some(0));
-    until_ended(&second_agent);
+    wait_for_exit(&second_agent);
     wait_until_pod_has_left(&cluster);
 }
 
@@ -59,7 +59,7 @@ fn the_container_ends_with_the_code_of_its_command() {
 
     let mut container = pod.start(&cluster);
     let processes = container.descendants();
-    kill(&container.master());
+    kill(&container.master_pid());
 
     // A real `kong start` stays above the master, and reports its death with 1.
     let code = if std::env::var_os("KCTL_TEST_KONG").is_some() {
@@ -67,9 +67,9 @@ fn the_container_ends_with_the_code_of_its_command() {
     } else {
         ENDED_BY_SIGKILL
     };
-    assert_eq!(container.exit_code(), Some(code));
+    assert_eq!(container.wait_for_exit(), Some(code));
     for pid in processes {
-        until_ended(&pid.into());
+        wait_for_exit(&pid.into());
     }
 
     // Output that is larger than a pipe, and not even text, is passed on completely.
@@ -78,9 +78,9 @@ fn the_container_ends_with_the_code_of_its_command() {
         "noisy",
         "head -c 20000000 /dev/zero >&2; printf 'last words' >&2; exit 42",
     );
-    let mut container = pod.spawn(pod.under_run(&[&noisy_script, "kong", "docker-start"]));
-    assert_eq!(container.exit_code(), Some(42));
-    let log = container.said();
+    let mut container = pod.spawn(pod.supervised_command(&[&noisy_script, "kong", "docker-start"]));
+    assert_eq!(container.wait_for_exit(), Some(42));
+    let log = container.read_log();
     assert!(log.contains("\0last words"));
     assert_eq!(log.matches('\0').count(), 20_000_000);
 
@@ -105,11 +105,11 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
         "slow",
         "(sleep 0.2 & echo $! >orphan); touch started; sleep 100",
     );
-    let mut container = pod.spawn(pod.under_run(&[&slow_script, "kong", "docker-start"]));
+    let mut container = pod.spawn(pod.supervised_command(&[&slow_script, "kong", "docker-start"]));
     until("the entrypoint", || {
         Path::new(&pod.path("started")).exists().then_some(())
     });
-    until_ended(
+    wait_for_exit(
         &fs::read_to_string(pod.path("orphan"))
             .unwrap()
             .trim()
@@ -121,13 +121,13 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
 
     // A member that accepts connections and never answers.
     let silent_member = TcpListener::bind("127.0.0.1:0").unwrap();
-    pod.unset("KCTL_JOIN_TOKEN");
-    pod.set(
+    pod.unset_variable("KCTL_JOIN_TOKEN");
+    pod.set_variable(
         "KCTL_SERVER",
         &format!("http://{}", silent_member.local_addr().unwrap()),
     );
-    pod.set("KCTL_DIR", &pod.path("empty"));
-    let mut container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
+    pod.set_variable("KCTL_DIR", &pod.path("empty"));
+    let mut container = pod.spawn(pod.supervised_command(&[pod.kong(), "start"]));
     silent_member.set_nonblocking(true).unwrap();
     let _connection = until("the boot gate", || silent_member.accept().ok());
     assert_eq!(container.stop("QUIT"), Some(ENDED_BY_SIGQUIT));
@@ -137,7 +137,7 @@ fn a_stop_signal_ends_a_container_whose_kong_has_not_started() {
 fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     let cluster = start_with_plugin_in_use();
     let upstream = TcpListener::bind("127.0.0.1:0").unwrap();
-    let admin = text(&cluster.nodes()[0], "admin").to_owned();
+    let admin = str_field(&cluster.nodes()[0], "admin").to_owned();
     let service =
         json!({"name": "slow", "url": format!("http://{}", upstream.local_addr().unwrap())});
     for (path, body) in [
@@ -160,7 +160,7 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     let pod = Pod::new(&cluster, "first");
     let mut container = pod.start(&cluster);
 
-    let upgrade = plugins::good(cluster.temp(), "moody", "2.0.0");
+    let upgrade = plugins::working(cluster.temp(), "moody", "2.0.0");
     let args = [
         "plugin",
         "install",
@@ -172,11 +172,11 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     ];
     let operation = cluster.kctl(&args).ok();
     wait_for_version(&pod, "2.0.0");
-    cluster.waits_for(operation.trim(), "BAKING");
+    cluster.wait_for_reason(operation.trim(), "BAKING");
 
     // An open request keeps Kong draining after the signal.
     let mut client =
-        TcpStream::connect(text(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
+        TcpStream::connect(str_field(&pod.node, "proxy").trim_start_matches("http://")).unwrap();
     client
         .write_all(b"GET /slow HTTP/1.1\r\nHost: pod\r\nConnection: close\r\n\r\n")
         .unwrap();
@@ -184,16 +184,19 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     let (mut upstream_connection, _) = until("the request", || upstream.accept().ok());
 
     // As `kong quit` does it: the supervisor gets no signal.
-    signal(&container.master(), "QUIT");
+    signal(&container.master_pid(), "QUIT");
 
     wait_until_pod_has_left(&cluster);
-    cluster.waits_for(operation.trim(), "BAKING");
+    cluster.wait_for_reason(operation.trim(), "BAKING");
     cluster.promote(operation.trim());
-    assert_eq!(cluster.wait_ended(operation.trim())["phase"], "Succeeded");
+    assert_eq!(
+        cluster.wait_until_ended(operation.trim())["phase"],
+        "Succeeded"
+    );
     assert!(container.is_running());
-    assert!(container.agent().is_none());
+    assert!(container.agent_pid().is_none());
     upstream_connection
         .write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
         .unwrap();
-    assert_eq!(container.exit_code(), Some(0));
+    assert_eq!(container.wait_for_exit(), Some(0));
 }

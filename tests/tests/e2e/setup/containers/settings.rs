@@ -7,8 +7,8 @@ use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::container::Pod;
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::plugins;
-use kctl_tests::shapes::text;
 use serde_json::json;
 
 use super::{has_loaded, require_signatures, wait_until_pod_has_left};
@@ -32,7 +32,8 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
     let cluster = Cluster::start(1, 1);
     let mut pod = Pod::new(&cluster, "pod");
     // The user has a plugin of their own, a kong.conf, a template, and some variables.
-    let user_plugin = plugins::needs_dict(cluster.temp(), "own", "1.0.0", "from_template", None);
+    let user_plugin =
+        plugins::with_shared_dict(cluster.temp(), "own", "1.0.0", "from_template", None);
     let conf = format!(
         "prefix = {}\nnginx_daemon = off\nplugins = bundled,own\nlua_package_path = {}/?.lua;;\nlog_level = warn\n",
         pod.path("prefix"),
@@ -47,19 +48,19 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
         "KONG_PLUGINS",
         "KONG_LUA_PACKAGE_PATH",
     ] {
-        pod.unset(name);
+        pod.unset_variable(name);
     }
 
-    pod.set("KONG_LOG_LEVEL", "notice");
-    pod.set("KONG_NGINX_HTTP_LUA_SHARED_DICT", "from_variable 1m");
+    pod.set_variable("KONG_LOG_LEVEL", "notice");
+    pod.set_variable("KONG_NGINX_HTTP_LUA_SHARED_DICT", "from_variable 1m");
     fs::write(
         pod.path("token"),
-        pod.unset("KCTL_JOIN_TOKEN").unwrap() + "\n",
+        pod.unset_variable("KCTL_JOIN_TOKEN").unwrap() + "\n",
     )
     .unwrap();
-    pod.set("KCTL_JOIN_TOKEN_FILE", &pod.path("token"));
-    let member = text(&cluster.members()[0], "grpc").to_owned();
-    pod.set("KCTL_SERVER", &format!("{member}, {member}"));
+    pod.set_variable("KCTL_JOIN_TOKEN_FILE", &pod.path("token"));
+    let member = str_field(&cluster.members()[0], "grpc").to_owned();
+    pod.set_variable("KCTL_SERVER", &format!("{member}, {member}"));
 
     let start = |pod: &Pod| {
         let args = [
@@ -70,8 +71,8 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
             "--nginx-conf",
             "my.template",
         ];
-        let container = pod.spawn(pod.under_run(&args));
-        pod.until_up(&cluster);
+        let container = pod.spawn(pod.supervised_command(&args));
+        pod.wait_until_ready(&cluster);
         container
     };
     let has_dict = |pod: &Pod, name: &str| {
@@ -81,7 +82,8 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
 
     // kctl adds its plugin and that plugin's dictionary to all of this.
     let mut container = start(&pod);
-    let kctl_plugin = plugins::needs_dict(cluster.temp(), "cached", "1.0.0", "from_plugin", None);
+    let kctl_plugin =
+        plugins::with_shared_dict(cluster.temp(), "cached", "1.0.0", "from_plugin", None);
     let setting = "nginx_http_lua_shared_dict=from_plugin 1m";
     let path = kctl_plugin.to_str().unwrap();
     cluster
@@ -105,7 +107,7 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
     wait_until_pod_has_left(&cluster);
 
     // At the next start, a new variable replaces the user's list. kctl's plugin stays.
-    pod.set("KONG_PLUGINS", "acl");
+    pod.set_variable("KONG_PLUGINS", "acl");
     let _container = start(&pod);
     assert!(!has_loaded(&pod, "own"));
     assert!(has_loaded(&pod, "cached"));
@@ -127,14 +129,14 @@ fn the_users_files_and_variables_are_read_again_at_every_start() {
 fn the_command_does_not_run_if_the_boot_gate_fails() {
     let cluster = Cluster::start(1, 1);
     cluster
-        .install(&plugins::good(cluster.temp(), "unsigned", "1.0.0"))
+        .install(&plugins::working(cluster.temp(), "unsigned", "1.0.0"))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
     require_signatures(&mut pod);
 
     // The arguments look like a start of Kong. If the command ran, it would create these files.
     let output = pod
-        .under_run(&["touch", "kong", "docker-start"])
+        .supervised_command(&["touch", "kong", "docker-start"])
         .output()
         .unwrap();
     KctlOutput::from(output).fails_with("SIGNATURE_MISSING");

@@ -20,7 +20,7 @@ fn start_with_incompatible_pod() -> (Cluster, Pod) {
         .install(&plugins::with_code(cluster.temp(), "tracer", "1.0.0", code))
         .ok();
     let mut pod = Pod::new(&cluster, "pod");
-    pod.set("OTHER_IMAGE", "yes");
+    pod.set_variable("OTHER_IMAGE", "yes");
     (cluster, pod)
 }
 
@@ -36,7 +36,7 @@ fn problems(cluster: &Cluster) -> Vec<Value> {
 }
 
 fn assert_start_failure_is_reported(cluster: &Cluster) {
-    let status = cluster.kctl(&["status"]).out;
+    let status = cluster.kctl(&["status"]).stdout;
     for expected_text in [
         "pod: Kong 3.",
         "because of tracer 1.0.0",
@@ -57,7 +57,8 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
     let (cluster, pod) = start_with_incompatible_pod();
 
     assert_ne!(
-        pod.spawn(pod.under_run(&[pod.kong(), "start"])).exit_code(),
+        pod.spawn(pod.supervised_command(&[pod.kong(), "start"]))
+            .wait_for_exit(),
         Some(0)
     );
     assert_start_failure_is_reported(&cluster);
@@ -68,7 +69,7 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
     });
 
     cluster
-        .install(&plugins::good(cluster.temp(), "tracer", "2.0.0"))
+        .install(&plugins::working(cluster.temp(), "tracer", "2.0.0"))
         .ok();
     assert_eq!(problems(&cluster), [Value::Null; 0]);
     pod.start(&cluster);
@@ -77,12 +78,12 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
 #[test]
 fn a_job_that_keeps_retrying_a_failing_start_is_ended_and_reported() {
     let (cluster, mut pod) = start_with_incompatible_pod();
-    pod.set("KONG_NGINX_DAEMON", "on");
+    pod.set_variable("KONG_NGINX_DAEMON", "on");
     let wait_for_db = format!("until {} start; do sleep 1; done", pod.kong());
 
     assert_ne!(
-        pod.spawn(pod.under_run(&["bash", "-c", &wait_for_db]))
-            .exit_code(),
+        pod.spawn(pod.supervised_command(&["bash", "-c", &wait_for_db]))
+            .wait_for_exit(),
         Some(0)
     );
     assert_start_failure_is_reported(&cluster);
@@ -95,7 +96,7 @@ fn pods_that_ended_without_deregistering_do_not_make_an_install_partial() {
     let [killed_container, mut deleted_container] = pods.each_ref().map(|pod| pod.start(&cluster));
     let install = |name| {
         cluster
-            .install(&plugins::good(cluster.temp(), name, "1.0.0"))
+            .install(&plugins::working(cluster.temp(), name, "1.0.0"))
             .ok()
     };
 
@@ -147,13 +148,13 @@ fn the_doctor_reads_the_variables_of_a_container() {
 
     // Without `run`, and without a kong.conf.
     fs::remove_dir_all(pod.path("prefix")).unwrap();
-    pod.set("KONG_PLUGINS", "bundled,moody");
+    pod.set_variable("KONG_PLUGINS", "bundled,moody");
     let output = doctor(&pod);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
-    assert!(output.out.contains("moody"), "{output:?}");
+    assert!(output.stdout.contains("moody"), "{output:?}");
     assert!(
-        output.out.contains("set KONG_LUA_PACKAGE_PATH="),
+        output.stdout.contains("set KONG_LUA_PACKAGE_PATH="),
         "{output:?}"
     );
-    assert!(!output.out.contains("CONF_MISSING"), "{output:?}");
+    assert!(!output.stdout.contains("CONF_MISSING"), "{output:?}");
 }

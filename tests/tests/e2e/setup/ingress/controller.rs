@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 
 use kctl_tests::cluster::{Cluster, get};
-use kctl_tests::shapes::{reshape, text};
+use kctl_tests::kong_nodes::{restart_with_settings, str_field};
 use kctl_tests::until;
 use kctl_tests::web::block_on;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 pub fn start_pods(count: usize, extra_settings: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start_with(1, count, &["--no-restart"]);
     for pod in cluster.nodes() {
-        reshape(
+        restart_with_settings(
             &pod,
             &[
                 &[("database", "off"), ("admin_listen", &admin_listen(&pod))],
@@ -41,7 +41,7 @@ pub fn start_pods(count: usize, extra_settings: &[(&str, &str)]) -> Cluster {
 }
 
 pub fn admin_address(pod: &Value) -> &str {
-    text(pod, "admin").trim_start_matches("http://")
+    str_field(pod, "admin").trim_start_matches("http://")
 }
 
 /// The chart's `admin_listen`: TLS on IPv4, and on IPv6 if this machine has it.
@@ -97,7 +97,7 @@ pub fn post_config(pod: &Value, config: &Value) {
 
     // Kong has made its own certificate, and the chart tells the controller not to verify it.
     let client = || {
-        kctl_net::http::direct()
+        kctl_net::http::direct_client()
             .tls_danger_accept_invalid_certs(true)
             .build()
             .unwrap()
@@ -112,7 +112,7 @@ pub fn post_config(pod: &Value, config: &Value) {
 
 /// Waits until the pod passes the chart's readiness probe.
 pub fn until_ready(pod: &Value) {
-    let url = format!("{}/status/ready", text(pod, "status"));
+    let url = format!("{}/status/ready", str_field(pod, "status"));
     until("the pod to be ready", || {
         get(&url).ok().filter(|(status, _)| *status == 200)
     });

@@ -12,11 +12,11 @@ use kctl_node_agent::servers::Server;
 use kctl_sandbox::dev::ports;
 use kctl_shared::digest::Digest;
 use kctl_shared::export::{MANIFEST, Manifest};
-use kctl_tests::cluster::{KctlOutput, header, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::daemon::Workstation;
-use kctl_tests::go::{answers, processes};
-use kctl_tests::lone::path_with_kong;
-use kctl_tests::shapes::{kong, reshape, text};
+use kctl_tests::go::{probe_statuses, processes};
+use kctl_tests::kong_nodes::{restart_with_settings, run_kong, str_field};
+use kctl_tests::local_kong::path_with_kong;
 use kctl_tests::{plugins, skip, until};
 use serde_json::{Value, json};
 
@@ -75,7 +75,7 @@ impl Machine {
             "kong": kctl_binary().with_file_name("kong"), "proxy": format!("http://{proxy}"),
             "conf": dir.join("kong.conf"), "prefix": dir.join("prefix"),
         });
-        reshape(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
+        restart_with_settings(&node, &[("proxy_listen", &proxy), ("admin_listen", &admin)]);
         Self {
             released,
             dir,
@@ -99,14 +99,14 @@ impl Machine {
     #[track_caller]
     fn until_served(&self, name: &str, version: &str) {
         until(name, || {
-            (header(&self.node, "/r", name)? == version).then_some(())
+            (proxy_header(&self.node, "/r", name)? == version).then_some(())
         });
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        kong(&self.node, &["stop", "-p", text(&self.node, "prefix")]);
+        run_kong(&self.node, &["stop", "-p", str_field(&self.node, "prefix")]);
     }
 }
 
@@ -148,7 +148,7 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
     let machine = Machine::start("go");
     let servers = || processes(&machine.dir, "teapot");
     let first_server = servers()[0];
-    assert_eq!(answers(&machine.node), TEAPOT);
+    assert_eq!(probe_statuses(&machine.node), TEAPOT);
     assert_contains(
         &fs::read_to_string(format!("/proc/{first_server}/environ")).unwrap(),
         "REALM=shop",
@@ -160,18 +160,18 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
     machine.kctl(&[
         "plugin",
         "install",
-        plugins::good(&machine.dir, "hello", "1.0.0")
+        plugins::working(&machine.dir, "hello", "1.0.0")
             .to_str()
             .unwrap(),
     ]);
     assert!(!servers().contains(&first_server));
-    assert_eq!(answers(&machine.node), TEAPOT);
+    assert_eq!(probe_statuses(&machine.node), TEAPOT);
 
     machine.kctl(&["plugin", "remove", "teapot", "--yes"]);
     assert!(servers().is_empty());
     machine.kctl(&["plugin", "undo", "teapot", "--yes"]);
     until("the restored plugin", || {
-        (answers(&machine.node) == TEAPOT).then_some(())
+        (probe_statuses(&machine.node) == TEAPOT).then_some(())
     });
 }
 
@@ -200,7 +200,7 @@ fn the_state_of_local_agents_loses_no_field() {
 #[test]
 fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
     let released = ReleaseArchive::unpack(COMMIT);
-    let hello = plugins::good(released.0.path(), "hello", "1.0.0");
+    let hello = plugins::working(released.0.path(), "hello", "1.0.0");
     for (part, plugin) in [("export", "alpha"), ("export-go", "teapot")] {
         let dir = released.path(part);
         let manifest = released.json(&format!("{part}/{MANIFEST}"));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
 use kctl_shared::timeline::Counts;
@@ -52,7 +52,7 @@ fn describe_server_errors_without_rise(nodes: &[JudgedNode<'_>]) -> Option<Strin
 }
 
 fn describe_memory_growth(node: &JudgedNode<'_>) -> Option<String> {
-    let growth = later::describe_growth(node.traffic.history.growth()?);
+    let growth = later::describe_growth(node.traffic.history.find_memory_growth()?);
     Some(format!("on {} {growth}", node.traffic.node))
 }
 
@@ -76,7 +76,7 @@ fn describe_gaps(nodes: &[JudgedNode<'_>]) -> Vec<String> {
     }
     nodes_by_gap
         .iter()
-        .map(|(gap, nodes)| format!("{} on {} ({})", gap.effect, names(nodes), gap.cause))
+        .map(|(gap, nodes)| format!("{} on {} ({})", gap.effect, join_names(nodes), gap.cause))
         .collect()
 }
 
@@ -123,7 +123,7 @@ pub(super) fn describe_unmeasured(nodes: &[&str]) -> Option<String> {
     }
     Some(format!(
         "answers, time and crashes not measured on {} (no figures from the agent)",
-        names(nodes)
+        join_names(nodes)
     ))
 }
 
@@ -146,6 +146,6 @@ pub(super) fn describe_unreadable_logs(logs: &[UnreadableLog<'_>]) -> Option<Str
     let nodes: Vec<_> = logs.iter().map(|log| log.node.as_str()).collect();
     Some(format!(
         "cannot read the error log on {} ({reason})",
-        names(&nodes)
+        join_names(&nodes)
     ))
 }

@@ -3,7 +3,7 @@
 //! Its source is the [`Watch`] of each verified node: the requests, errors and probes that the agent
 //! has counted since it loaded the release.
 
-use kctl_shared::attention::names;
+use kctl_shared::attention::join_names;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural::count;
@@ -37,7 +37,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> String
         clauses.push(describe_probes(&coverage.watches));
     }
     if policy.is_watched() && !coverage.unwatched_nodes.is_empty() {
-        let nodes = names(&coverage.unwatched_nodes);
+        let nodes = join_names(&coverage.unwatched_nodes);
         clauses.push(format!("not checked on {nodes} (no report from the agent)"));
     }
     if policy.bake_ms > 0 && !has_any_node_baked(round.operation, wave) {

@@ -21,7 +21,7 @@
 
 mod estimate;
 
-use kctl_shared::evidence::duration;
+use kctl_shared::evidence::format_latency;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History};
 
@@ -320,17 +320,17 @@ fn describe_slowness(
     rise: LatencyRise,
     peer_rise: Option<LatencyRise>,
 ) -> String {
-    let before = duration(rise.before_ms as u64);
+    let before = format_latency(rise.before_ms as u64);
     let peers = match peer_rise {
-        Some(peer) => format!(", {} on other nodes", duration(peer.now_ms as u64)),
+        Some(peer) => format!(", {} on other nodes", format_latency(peer.now_ms as u64)),
         None => String::new(),
     };
     if window.requests > 0 {
-        let now = duration(rise.now_ms as u64);
+        let now = format_latency(rise.now_ms as u64);
         return format!("a request takes about {now} since the change, {before} before{peers}");
     }
 
-    let silence = duration(window.ms);
+    let silence = format_latency(window.ms);
     if baseline.has_enough_readings {
         format!("Kong has answered no request for {silence}; one took {before} before{peers}")
     } else {

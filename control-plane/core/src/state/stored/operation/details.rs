@@ -72,7 +72,7 @@ impl Step {
 
 impl Operation {
     /// Drops the entries of nodes where nothing went wrong, and counts them in each step. The outcome of the operation
-    /// ([`Operation::is_partial`], [`Operation::unserved`], its failures) stays the same.
+    /// ([`Operation::is_partial`], [`Operation::missed_nodes`], its failures) stays the same.
     pub fn forget_details(&mut self) {
         let nodes_to_keep: BTreeSet<NodeId> = self
             .steps

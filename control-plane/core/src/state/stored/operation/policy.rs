@@ -142,13 +142,12 @@ impl Operation {
 
     /// Every node has failed or was excused.
     fn has_no_node_left(&self) -> bool {
-        let unserved = self.unserved();
+        let unserved = self.missed_nodes();
         self.nodes().iter().all(|node| unserved.contains(node))
     }
 
     /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not count.
-    // RENAME: missed_nodes
-    pub fn unserved(&self) -> BTreeSet<NodeId> {
+    pub fn missed_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         let forward_steps = self.steps.iter().filter(|step| {
             !matches!(
@@ -172,13 +171,17 @@ impl Operation {
 
     /// Whether the operation succeeded, but not on every node, or without configurations that Kong refused.
     pub fn is_partial(&self) -> bool {
-        self.phase == Phase::Succeeded && !(self.unserved().is_empty() && self.refused.is_empty())
+        self.phase == Phase::Succeeded
+            && !(self.missed_nodes().is_empty() && self.refused.is_empty())
     }
 
     /// Until when the wave of step `index` has to stay healthy before the next step. `None` if no step follows, if the
     /// policy has no bake time, or if a person promoted the wave.
     pub fn baking_until(&self, index: usize) -> Option<Timestamp> {
-        let step = self.steps.get(index).filter(|step| step.kind.in_waves())?;
+        let step = self
+            .steps
+            .get(index)
+            .filter(|step| step.kind.runs_in_waves())?;
         let is_last_step = index + 1 == self.steps.len();
         if self.policy.bake_ms == 0 || is_last_step || self.interventions.promoted == Some(index) {
             return None;
@@ -195,7 +198,8 @@ impl Operation {
         if self.has_to_stop_after(index) {
             return Some(PauseCause::Step(step.kind));
         }
-        let needs_approval = step.kind.in_waves() && self.policy.pause_after.contains(&step.wave);
+        let needs_approval =
+            step.kind.runs_in_waves() && self.policy.pause_after.contains(&step.wave);
         needs_approval.then_some(PauseCause::Wave(step.wave))
     }
 

@@ -243,7 +243,7 @@ impl Kong {
         let logged_errors = baseline.log.poll_of(tree.master.pid);
         match find_init_failure(&logged_errors).or_else(|| baseline.find_server_exit()) {
             Some(failure) => Err(failure),
-            None => self.state_file.proven(tree, wanted),
+            None => self.state_file.record_proof(tree, wanted),
         }
     }
 

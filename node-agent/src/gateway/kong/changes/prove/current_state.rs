@@ -50,7 +50,7 @@ impl Kong {
         )?;
 
         let tree = self.running_processes()?;
-        let state = self.state_file.memory();
+        let state = self.state_file.snapshot();
         let has_proof = state.covers(wanted, &tree);
         if has_proof {
             // The age of proven workers does not matter, but their set must be complete.
@@ -80,7 +80,7 @@ impl Kong {
         {
             return Err(not_ready(&reason));
         }
-        self.state_file.proven(&tree, wanted)
+        self.state_file.record_proof(&tree, wanted)
     }
 
     /// Checks that the workers have loaded the release that is on disk now. Another one may have been in the same place
@@ -100,11 +100,11 @@ impl Kong {
         let path = self.running_lua_path(prepared);
 
         for (plugin, release) in &wanted.listed {
-            let is_stale = match state.loaded(plugin, wanted.link_dir.as_deref(), tree) {
+            let is_stale = match state.loaded_release(plugin, wanted.link_dir.as_deref(), tree) {
                 Some(loaded) => loaded != release.digest,
                 // Without a proof, only the time of the files can tell.
-                None if release.method.shares_its_place() => {
-                    resolve::changed(&path, self.prefix(), plugin).is_some_and(|at| {
+                None if release.method.has_shared_directory() => {
+                    resolve::plugin_changed_at(&path, self.prefix(), plugin).is_some_and(|at| {
                         process::ticks_of(at) > oldest_start.saturating_add(ROUNDING_TICKS)
                     })
                 }

@@ -42,7 +42,7 @@ impl Kong {
             )?;
             self.check_only_server(&server, edited).await?;
             self.set_up_server(&server).await?;
-            run_blocking(move || server.try_out()).await?;
+            run_blocking(move || server.preflight()).await?;
         }
         Ok(())
     }
@@ -90,8 +90,8 @@ impl Kong {
         let plugin = &server.plugin;
         let path = format!(
             "{};{}",
-            self.managed_path.without(lua_path),
-            resolve::BUILTIN
+            self.managed_path.strip_from(lua_path),
+            resolve::BUILTIN_LUA_PATH
         );
         let find = |part| {
             resolve::resolve(
@@ -123,7 +123,7 @@ impl Kong {
         if prepared.role() == KongRole::ControlPlane {
             return Ok(());
         }
-        if !server.clients().serve_in(tree) {
+        if !server.clients().is_any_serving(tree) {
             let message = format!("Kong's workers use a former server of {}", server.plugin);
             return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
         }
@@ -156,7 +156,7 @@ impl Kong {
         // A worker that a proof covers has reached the socket once, which is enough.
         let proven_workers = self
             .state_file
-            .memory()
+            .snapshot()
             .proof
             .map(|proof| proof.workers)
             .unwrap_or_default();

@@ -51,7 +51,7 @@ impl Kong {
         }
 
         let server = server.clone();
-        let outcome = run_blocking(move || server.join(master.pid)).await;
+        let outcome = run_blocking(move || server.join_control_groups(master.pid)).await;
         self.server_groups
             .lock()
             .moves
@@ -75,7 +75,9 @@ impl Kong {
 
         let move_or_stop = move || {
             let mut to_stop = unused;
-            to_stop.retain(|server| server.join(master.pid).is_err() && can_master_start);
+            to_stop.retain(|server| {
+                server.join_control_groups(master.pid).is_err() && can_master_start
+            });
             to_stop.iter().for_each(Server::stop);
             Ok(to_stop)
         };

@@ -47,7 +47,7 @@ impl Kong {
             identity.source == Source::Guess || (identity.rights.user == 0 && directive.is_none());
         match former {
             Some(user) if is_unknown => user,
-            _ => identity.workers(directive.as_deref()).into(),
+            _ => identity.worker_rights(directive.as_deref()).into(),
         }
     }
 

@@ -21,7 +21,7 @@ impl Kong {
         self.stop_former_servers().await;
         // The doctor may be adding a server. It holds its lock until kong.conf names that one, so read in this order.
         let homes = Server::homes(&self.config.lua_dir);
-        let mut existing_servers = homes.iter().filter_map(|home| Server::at(home));
+        let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
             return;
         }
@@ -32,8 +32,8 @@ impl Kong {
 
         for home in homes {
             // While Kong is down, no server is started: Kong's query does that in the right control group.
-            if let (Some(server), Some(tree)) = (Server::at(&home), &tree)
-                && update_clients(&server, tree, serving.as_deref()).may_run_in(tree)
+            if let (Some(server), Some(tree)) = (Server::load(&home), &tree)
+                && update_clients(&server, tree, serving.as_deref()).may_any_run(tree)
             {
                 self.keep_server(&server, tree).await;
             } else if is_conf_known
@@ -55,7 +55,7 @@ impl Kong {
             .unwrap_or_default();
         for server in homes
             .iter()
-            .filter_map(|home| Server::at(home))
+            .filter_map(|home| Server::load(home))
             .filter(|server| server.listens_since().is_some())
         {
             if !self.configured_homes().contains(&server.home())
@@ -68,7 +68,7 @@ impl Kong {
     }
 
     fn has_only_proven_workers(&self, tree: &ProcessTree) -> bool {
-        let state = self.state_file.memory();
+        let state = self.state_file.snapshot();
         tree.is_settled()
             && tree.draining().next().is_none()
             && state.pending.is_none()
@@ -80,7 +80,7 @@ impl Kong {
         if !tree.is_settled() {
             return None;
         }
-        if let Some(proof) = self.state_file.memory().proof_of(tree) {
+        if let Some(proof) = self.state_file.snapshot().proof_of(tree) {
             return Some(self.choose_servers(&proof.wanted));
         }
         let prepared = self.read_prepared().ok()?;
@@ -121,7 +121,7 @@ fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]
     let clients = if is_retired && is_serving {
         // Another program has reloaded Kong with a former kong.conf.
         Clients::Any
-    } else if !is_retired && !is_serving && recorded.may_run_in(tree) {
+    } else if !is_retired && !is_serving && recorded.may_any_run(tree) {
         recorded.retire(tree)
     } else {
         // This includes a server without workers yet: the doctor may be about to reload Kong with it.

@@ -70,7 +70,8 @@ impl Kong {
             let repoint = |(from, to): (&Server, &Server)| {
                 self.edit_prepared(&PathReplacement::between(&from.home(), &to.home()))
             };
-            let is_repointed = !prepared.has_references() && current.iter().zip(&next).all(repoint);
+            let is_repointed =
+                !prepared.has_vault_references() && current.iter().zip(&next).all(repoint);
             if !is_repointed {
                 self.prepare(cli, environment).await?;
             }
@@ -79,7 +80,7 @@ impl Kong {
         // A server that only future workers use can still be moved or restarted without harm.
         let unused = next
             .iter()
-            .filter(|server| server.clients() == Clients::after(&tree));
+            .filter(|server| server.clients() == Clients::forked_after(&tree));
         self.move_servers_before_reload(unused.cloned().collect(), tree.master)
             .await?;
         Ok(next)
@@ -133,20 +134,20 @@ fn renew(
     let Some(user) = current.user() else {
         return Ok(current);
     };
-    if !current.clients().may_run_in(tree) {
+    if !current.clients().may_any_run(tree) {
         // No worker uses it yet, so the next workers can have it.
-        current.record_clients(&Clients::after(tree))?;
+        current.record_clients(&Clients::forked_after(tree))?;
         return Ok(current);
     }
 
     let next = current.successor();
     let start = || {
         next.set_up(Some(&user), &current.variables(), prefix)?;
-        next.record_clients(&Clients::after(tree))?;
+        next.record_clients(&Clients::forked_after(tree))?;
         next.start_once(if purpose == Purpose::Rescue {
             ROLLBACK_START_TIMEOUT
         } else {
-            servers::START
+            servers::START_TIMEOUT
         })
     };
     let Err(failure) = start() else {

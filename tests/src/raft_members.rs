@@ -35,8 +35,7 @@ pub struct Members {
 
 impl Members {
     /// Prepares members 1 to `addresses.len()`, with their stores below `dir`, without starting them.
-    // RENAME: new
-    pub fn at(dir: &Path, addresses: &[String], snapshot_every: u64) -> Self {
+    pub fn new(dir: &Path, addresses: &[String], snapshot_every: u64) -> Self {
         let address = |url: &String| MemberAddress {
             raft: format!("http://{url}"),
             ..MemberAddress::default()
@@ -129,8 +128,7 @@ impl Members {
     }
 
     /// The current leader, if there is one.
-    // RENAME: current_leader
-    pub fn leading(&self) -> Option<(u64, Consensus)> {
+    pub fn current_leader(&self) -> Option<(u64, Consensus)> {
         self.running
             .iter()
             .find(|(_, member)| member.consensus.watch_leadership().borrow().is_leader)
@@ -139,7 +137,7 @@ impl Members {
 
     /// Waits until a member leads.
     pub async fn leader(&self) -> Consensus {
-        let (_, leader) = until_async("a leader", || async { self.leading() }).await;
+        let (_, leader) = until_async("a leader", || async { self.current_leader() }).await;
         leader
     }
 
@@ -147,8 +145,8 @@ impl Members {
     /// one may have been replaced.
     pub async fn confirmed_leader(&self) -> Consensus {
         until_async("a confirmed read", || async {
-            let (_, leader) = self.leading()?;
-            leader.linearizable().await.ok().map(|_| leader)
+            let (_, leader) = self.current_leader()?;
+            leader.ensure_linearizable().await.ok().map(|_| leader)
         })
         .await
     }

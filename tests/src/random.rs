@@ -2,15 +2,13 @@
 
 /// The SplitMix64 generator, which defines the constants below. The field is its state.
 #[derive(Debug)]
-// RENAME: SeededRng
-pub struct Dice(pub u64);
+pub struct SeededRng(pub u64);
 
-impl Dice {
+impl SeededRng {
     /// Takes the seed from `KCTL_TEST_SEED`, or from the time. Returns the generator and its seed.
-    // RENAME: from_env
-    pub fn seeded() -> (Self, u64) {
+    pub fn from_env() -> (Self, u64) {
         let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let seed = number("KCTL_TEST_SEED", since_epoch.map_or(0, |t| t.as_secs()));
+        let seed = env_number("KCTL_TEST_SEED", since_epoch.map_or(0, |t| t.as_secs()));
         (Self(seed), seed)
     }
 
@@ -33,8 +31,7 @@ impl Dice {
 ///
 /// # Panics
 /// If it is set to something else.
-// RENAME: env_number
-pub fn number(key: &str, default: u64) -> u64 {
+pub fn env_number(key: &str, default: u64) -> u64 {
     std::env::var(key)
         .ok()
         .map_or(default, |text| text.parse().expect("a number"))

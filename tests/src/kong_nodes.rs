@@ -9,21 +9,21 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, header, request};
-use crate::process::until_ended;
+use crate::cluster::{Cluster, proxy_header, request};
+use crate::process::wait_for_exit;
 use crate::{plugins, until};
 
 /// The string under `key` in a JSON object. Panics if there is none.
-// RENAME: str_field
-pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
+pub fn str_field<'a>(node: &'a Value, key: &str) -> &'a str {
     node[key].as_str().unwrap()
 }
 
 /// Runs a command of Kong, through the command line in `supervisor` if the node has one.
-// RENAME: run_kong
-pub fn kong(node: &Value, args: &[&str]) -> String {
+pub fn run_kong(node: &Value, args: &[&str]) -> String {
     let supervisor = node["supervisor"].as_str().unwrap_or_default();
-    let mut words = supervisor.split_whitespace().chain([text(node, "kong")]);
+    let mut words = supervisor
+        .split_whitespace()
+        .chain([str_field(node, "kong")]);
     let output = Command::new(words.next().unwrap())
         .args(words)
         .args(args)
@@ -35,16 +35,15 @@ pub fn kong(node: &Value, args: &[&str]) -> String {
 /// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the end.
 pub fn stop_kong(node: &Value) {
     let master =
-        fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
-    let output = kong(node, &["stop", "-p", text(node, "prefix")]);
+        fs::read_to_string(Path::new(str_field(node, "prefix")).join("pids/nginx.pid")).unwrap();
+    let output = run_kong(node, &["stop", "-p", str_field(node, "prefix")]);
     assert!(output.contains("Kong stopped"), "{output}");
-    until_ended(&master.trim().parse().unwrap());
+    wait_for_exit(&master.trim().parse().unwrap());
 }
 
 /// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its Kong.
-// RENAME: restart_with_settings
-pub fn reshape(node: &Value, settings: &[(&str, &str)]) {
-    let conf = text(node, "conf");
+pub fn restart_with_settings(node: &Value, settings: &[(&str, &str)]) {
+    let conf = str_field(node, "conf");
     let mut new_lines = Vec::new();
     for line in fs::read_to_string(conf).unwrap().lines() {
         let line_key = line.split('=').next().unwrap_or_default().trim();
@@ -60,19 +59,20 @@ pub fn reshape(node: &Value, settings: &[(&str, &str)]) {
     fs::write(conf, new_lines.join("\n") + "\n").unwrap();
 
     // Kong can only restart if it was started before.
-    let was_started = Path::new(text(node, "prefix")).join(".kong_env").exists();
+    let was_started = Path::new(str_field(node, "prefix"))
+        .join(".kong_env")
+        .exists();
     let verb = if was_started { "restart" } else { "start" };
-    let output = kong(node, &[verb, "-c", conf, "-p", text(node, "prefix")]);
+    let output = run_kong(node, &[verb, "-c", conf, "-p", str_field(node, "prefix")]);
     assert!(output.contains("Kong started"), "{output}");
 }
 
 /// Waits until each proxy's responses carry this version of the plugin. Control planes of a hybrid setup have no proxy.
-// RENAME: wait_until_served
-pub fn until_served(nodes: &[Value], version: Option<&str>) {
+pub fn wait_until_served(nodes: &[Value], version: Option<&str>) {
     let proxies: Vec<&Value> = nodes
         .iter()
         .filter(|node| {
-            !fs::read_to_string(text(node, "conf"))
+            !fs::read_to_string(str_field(node, "conf"))
                 .unwrap()
                 .contains("role = control_plane")
         })
@@ -81,13 +81,13 @@ pub fn until_served(nodes: &[Value], version: Option<&str>) {
     until(&format!("every proxy to answer with {version:?}"), || {
         proxies
             .iter()
-            .all(|node| header(node, "/r", "x-tried").as_deref() == version)
+            .all(|node| proxy_header(node, "/r", "x-tried").as_deref() == version)
             .then_some(())
     });
 }
 
 fn create_entity(cluster: &Cluster, path: &str, body: Value) {
-    let url = format!("{}{path}", text(&cluster.nodes()[0], "admin"));
+    let url = format!("{}{path}", str_field(&cluster.nodes()[0], "admin"));
     let (code, response) = request(reqwest::Method::POST, &url, Some(body)).unwrap();
     assert_eq!(code, 201, "{path}: {response}");
 }
@@ -115,33 +115,35 @@ pub fn attach(cluster: &Cluster, plugin: &str) {
 
 /// Installs and uses a plugin, upgrades it, tries an upgrade that Kong rejects, and undoes the first upgrade.
 /// `configure_plugin` must configure the plugin on the route `/r`.
-// RENAME: install_upgrade_and_undo
-pub fn comes(cluster: &Cluster, name: &str, configure_plugin: impl FnOnce()) {
+pub fn install_upgrade_and_undo(cluster: &Cluster, name: &str, configure_plugin: impl FnOnce()) {
     let root = cluster.temp().to_owned();
-    cluster.install(&plugins::good(&root, name, "1.0.0")).ok();
+    cluster
+        .install(&plugins::working(&root, name, "1.0.0"))
+        .ok();
     configure_plugin();
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 
-    cluster.install(&plugins::good(&root, name, "2.0.0")).ok();
-    until_served(&cluster.nodes(), Some("2.0.0"));
+    cluster
+        .install(&plugins::working(&root, name, "2.0.0"))
+        .ok();
+    wait_until_served(&cluster.nodes(), Some("2.0.0"));
 
-    let output = cluster.install_unjudged(&plugins::broken_init_worker(&root, name, "3.0.0"));
+    let output = cluster.install_without_lint(&plugins::broken_init_worker(&root, name, "3.0.0"));
     assert_ne!(output.code, 0, "{output:?}");
-    until_served(&cluster.nodes(), Some("2.0.0"));
+    wait_until_served(&cluster.nodes(), Some("2.0.0"));
 
     cluster
         .kctl(&["plugin", "undo", name, "--all-nodes", "--yes"])
         .ok();
-    until_served(&cluster.nodes(), Some("1.0.0"));
+    wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 
 /// Removes a plugin, and checks that no node has its files, lists it or runs it.
-// RENAME: remove_and_verify
-pub fn goes(cluster: &Cluster, name: &str) {
+pub fn remove_and_verify(cluster: &Cluster, name: &str) {
     cluster.remove(name).ok();
     for node in cluster.nodes() {
-        assert!(cluster.files(&node, name).is_empty());
-        assert!(!cluster.directive(&node).contains(name));
+        assert!(cluster.plugin_files(&node, name).is_empty());
+        assert!(!cluster.plugins_directive(&node).contains(name));
     }
-    until_served(&cluster.nodes(), None);
+    wait_until_served(&cluster.nodes(), None);
 }

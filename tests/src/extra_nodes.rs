@@ -7,11 +7,11 @@ use kctl_sandbox::dev::ports;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::shapes::text;
+use crate::kong_nodes::str_field;
 
 /// The path of the agent's configuration on a node of a development cluster.
 pub fn agent_config(node: &Value) -> PathBuf {
-    Path::new(text(node, "conf")).with_file_name("agent.toml")
+    Path::new(str_field(node, "conf")).with_file_name("agent.toml")
 }
 
 /// Prepares a new node of the same cluster and database, without starting anything. Returns its directory, which has
@@ -29,7 +29,7 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
     // The new Kong gets its own prefix and ports, and none of the installed plugins.
     let mut ports = ports::reserve(3).unwrap().into_iter();
     let mut conf = String::new();
-    for line in fs::read_to_string(text(template_node, "conf"))
+    for line in fs::read_to_string(str_field(template_node, "conf"))
         .unwrap()
         .lines()
     {
@@ -48,12 +48,12 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
 
     let agent_toml = fs::read_to_string(agent_config(template_node))
         .unwrap()
-        .replace(text(template_node, "id"), id);
+        .replace(str_field(template_node, "id"), id);
     let agent_toml = agent_toml.replace("group = \"default\"", &format!("group = {group:?}"));
     let config = home.join("agent.toml");
     // This may fail: while no member runs, the token stays empty and the node cannot join.
     let output = cluster.kctl(&["node", "token", "create", "--group", group]);
-    let token = output.out.split_whitespace().last().unwrap_or_default();
+    let token = output.stdout.split_whitespace().last().unwrap_or_default();
     fs::write(&config, format!("join_token = \"{token}\"\n{agent_toml}")).unwrap();
     (home, config)
 }

@@ -11,33 +11,31 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::{KctlOutput, kctl_binary, view_if_waiting};
-use crate::hosts::{Daemon, Hosts};
+use crate::hosts::{HostProcess, Hosts};
 use crate::{skip, until};
 
 pub const MEMBERS: [u8; 3] = [1, 2, 3];
 pub const NODES: [u8; 3] = [4, 5, 6];
 /// The host on which users run kctl.
-// RENAME: WORKSTATION
-pub const DESK: u8 = 7;
+pub const WORKSTATION: u8 = 7;
 
 const GRPC_PORT: u16 = 7101;
 const HTTP_PORT: u16 = 7102;
 const RAFT_PORT: u16 = 7103;
 
 #[derive(Debug)]
-// RENAME: NetworkCluster
-pub struct Net {
-    daemons: Vec<Daemon>,
+pub struct NetworkCluster {
+    daemons: Vec<HostProcess>,
     pub hosts: Hosts,
     pub dir: TempDir,
     encrypted: bool,
 }
 
-impl Net {
+impl NetworkCluster {
     /// Starts members and nodes on their hosts and waits until all are healthy. If `encrypted`, the first member starts alone and
     /// the others join it with tokens. Returns `None` without network namespaces.
     pub fn start(encrypted: bool) -> Option<Self> {
-        let hosts = match Hosts::new(DESK) {
+        let hosts = match Hosts::new(WORKSTATION) {
             Ok(hosts) => hosts,
             Err(why) => {
                 skip(why);
@@ -75,7 +73,7 @@ impl Net {
 
         until("all nodes to be ready", || {
             let view: Value =
-                serde_json::from_str(&net.kctl(&["status", "-o", "json"]).out).ok()?;
+                serde_json::from_str(&net.kctl(&["status", "-o", "json"]).stdout).ok()?;
             let nodes = view["nodes"].as_array()?;
             let ready_count = nodes
                 .iter()
@@ -114,7 +112,7 @@ impl Net {
         assert_eq!(output.code, 0, "{output:?}");
         vec![
             "--join-token".into(),
-            output.out.split_whitespace().last().unwrap().to_owned(),
+            output.stdout.split_whitespace().last().unwrap().to_owned(),
         ]
     }
 
@@ -140,7 +138,7 @@ impl Net {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        self.daemons.push(Daemon(command.spawn().unwrap()));
+        self.daemons.push(HostProcess(command.spawn().unwrap()));
     }
 
     fn start_member(&mut self, id: u8) {
@@ -232,43 +230,42 @@ impl Net {
     }
 
     pub fn kctl(&self, args: &[&str]) -> KctlOutput {
-        self.kctl_on(DESK, &MEMBERS, args)
+        self.kctl_on(WORKSTATION, &MEMBERS, args)
     }
 
     pub fn operation(&self, id: &str) -> Option<Value> {
-        serde_json::from_str(&self.kctl(&["operation", "status", id, "-o", "json"]).out).ok()
+        serde_json::from_str(&self.kctl(&["operation", "status", id, "-o", "json"]).stdout).ok()
     }
 
     /// Waits until the reachable members name a leader other than `former_leader`.
     pub fn leader(&self, former_leader: Option<u8>) -> u8 {
         until("a leader", || {
             let view: Value =
-                serde_json::from_str(&self.kctl(&["cluster", "status", "-o", "json"]).out).ok()?;
+                serde_json::from_str(&self.kctl(&["cluster", "status", "-o", "json"]).stdout)
+                    .ok()?;
             let leader = u8::try_from(view["leader"].as_u64()?).ok()?;
             (Some(leader) != former_leader).then_some(leader)
         })
     }
 
     /// Starts an operation on all nodes and returns its id.
-    // RENAME: start_operation
-    pub fn begin(&self, args: &[&str]) -> String {
+    pub fn start_operation(&self, args: &[&str]) -> String {
         let output = self.kctl(&[args, &["--all-nodes", "--detach"]].concat());
         assert_eq!(output.code, 0, "{output:?}");
-        output.out.trim().to_owned()
+        output.stdout.trim().to_owned()
     }
 
     /// Begins an operation, and returns when it has paused after its first node.
-    // RENAME: start_paused_operation
-    pub fn begin_paused(&self, args: &[&str]) -> String {
-        let id = self.begin(&[args, &["--canary", "1", "--pause-after", "canary"]].concat());
+    pub fn start_paused_operation(&self, args: &[&str]) -> String {
+        let id =
+            self.start_operation(&[args, &["--canary", "1", "--pause-after", "canary"]].concat());
         until("the pause after the canary", || {
             view_if_waiting(self.operation(&id)?, "CANARY_PAUSED")
         });
         id
     }
 
-    // RENAME: wait_for_success
-    pub fn succeeds(&self, id: &str) -> Value {
+    pub fn wait_for_success(&self, id: &str) -> Value {
         until(&format!("operation {id} to succeed"), || {
             let view = self.operation(id)?;
             assert!(
@@ -280,8 +277,7 @@ impl Net {
     }
 
     /// How many SIGHUPs the node's Kong master has received.
-    // RENAME: sighup_count
-    pub fn hups(&self, host: u8) -> usize {
+    pub fn sighup_count(&self, host: u8) -> usize {
         let log = self.path(&format!("prefix-{host}")).join("logs/error.log");
         fs::read_to_string(log)
             .unwrap()
@@ -290,8 +286,7 @@ impl Net {
     }
 
     /// A probe for [`until`]: `Some` if the operation waits for the unreachable agent of `start_node`.
-    // RENAME: probe_unreachable_agent
-    pub fn waits_for(&self, id: &str, node: &str) -> Option<()> {
+    pub fn probe_unreachable_agent(&self, id: &str, node: &str) -> Option<()> {
         let view = self.operation(id)?;
         view["waiting_on"]
             .as_array()?

@@ -7,25 +7,23 @@ use procfs::process::Process;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, KctlOutput};
+use crate::kong_nodes::str_field;
 use crate::process::stop;
-use crate::shapes::text;
 
 /// The node of a development cluster whose agent and member have ended.
 #[derive(Debug)]
-// RENAME: LocalKong
-pub struct LoneKong {
+pub struct LocalKong {
     pub cluster: Cluster,
     pub node: Value,
 }
 
-impl LoneKong {
+impl LocalKong {
     pub fn start() -> Self {
-        Self::of(Cluster::start_with(1, 1, &["--no-restart"]))
+        Self::from_cluster(Cluster::start_with(1, 1, &["--no-restart"]))
     }
 
     /// Stops the agent and the member of a cluster that was started with `--no-restart`.
-    // RENAME: from_cluster
-    pub fn of(cluster: Cluster) -> Self {
+    pub fn from_cluster(cluster: Cluster) -> Self {
         let node = cluster.node("kong-1");
         stop(&node["agent_pid"]);
         stop(&cluster.members()[0]["pid"]);
@@ -44,7 +42,7 @@ impl LoneKong {
     /// Builds `kctl ARGS --local --conf FILE`. It names the file because other Kongs run here too.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = self.cluster.command(args);
-        command.args(["--local", "--conf", text(&self.node, "conf")]);
+        command.args(["--local", "--conf", str_field(&self.node, "conf")]);
         command
             .env("KCTL_LOCAL_DIR", self.directory())
             .env("PATH", path_with_kong(&self.node));
@@ -63,23 +61,21 @@ impl LoneKong {
         self.kctl(&["plugin", "install", source.to_str().unwrap()])
     }
 
-    // RENAME: loaded_version
-    pub fn loaded(&self, plugin: &str) -> Option<String> {
-        self.cluster.loaded(&self.node, plugin)
+    pub fn loaded_version(&self, plugin: &str) -> Option<String> {
+        self.cluster.loaded_version(&self.node, plugin)
     }
 }
 
 /// This process's `PATH`, after the directory of the node's Kong.
 pub fn path_with_kong(node: &Value) -> String {
-    let bin = Path::new(text(node, "kong"))
+    let bin = Path::new(str_field(node, "kong"))
         .parent()
         .unwrap_or(Path::new("/"));
     format!("{}:{}", bin.display(), std::env::var("PATH").unwrap())
 }
 
 /// The ports on which a process listens.
-// RENAME: listening_ports
-pub fn listeners(pid: u32) -> Vec<u16> {
+pub fn listening_ports(pid: u32) -> Vec<u16> {
     let Ok(process) = Process::new(pid.cast_signed()) else {
         return Vec::new();
     };
